@@ -16,7 +16,7 @@ use sluice_core::json::Share;
 use sluice_kube::admission::{self, IsAuthenticated, Webhook};
 use sluice_objects::json_path;
 
-use crate::rules::{Action, Decision, Deletion, Operation, Reader as _, Resource, text};
+use crate::rules::{Action, Change, Decision, Deletion, Operation, Reader as _, Resource, text};
 use crate::{ClusterGuards, Clusters};
 
 /// Marks a denial among the causes of a `Status`, which the apiserver passes on to its client.
@@ -114,7 +114,11 @@ async fn decide(guards: &ClusterGuards, request: &Value, share: &Share) -> Decis
         }
         Ok(None) => Decision::default(),
         Ok(Some(old)) if op.action == Action::Update => {
-            let case = table.examine_update(&op, None, options, (&old, field("object")), now);
+            let change = Change {
+                old: &old,
+                new: field("object"),
+            };
+            let case = table.examine_update(&op, None, options, change, now);
             guards.decide(case).await
         }
         // The apiserver will reject this eviction.

@@ -135,11 +135,15 @@ impl<'a> Call<'a> {
         let guards = self.guards;
         match self.access {
             Access::Allowed => Ok(guards.decide(case).await),
+            // A routine case reveals and uses up nothing, so it need not wait for the reviews. The
+            // apiserver still authorizes the request.
             Access::Pending | Access::Unreviewed
                 if guards.table.is_routine(&case, guards.now()) =>
             {
                 Ok(guards.decide(case).await)
             }
+            // No enforcing guard objects to the request or counts it, so it is sent, and nothing is
+            // recorded for a caller whom no review has confirmed.
             Access::Unreviewed if !case.can_be_denied() => Ok(Decision::default()),
             _ => {
                 if self.access == Access::Pending {
@@ -207,11 +211,12 @@ impl<'a> Call<'a> {
             Some(query) => format!("{}{query}", self.info.uri().path()).parse(),
             None => Ok(self.info.uri().clone().into()),
         };
-        let mut request = Request::new(if variant.body.is_empty() {
+        let body = if variant.body.is_empty() {
             Body::default()
         } else {
             Body::from(variant.body.clone())
-        });
+        };
+        let mut request = Request::new(body);
         *request.uri_mut() =
             uri.map_err(|_| Refusal::bad_request(Stage::Request, "the URI is too long"))?;
         *request.method_mut() = self.head.method.clone();

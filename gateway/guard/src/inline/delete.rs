@@ -155,11 +155,13 @@ fn without_version(call: &Call<'_>) -> Variant {
 }
 
 /// Reads what the request would delete, and decides. `None` if nothing is left to check.
+/// `conflicted` is the pin with which an earlier attempt got a conflict.
 async fn check(
     call: &mut Call<'_>,
     op: &Operation<'_>,
     options: &Options,
-    (conflicted, is_last): (Option<&Pin>, bool),
+    conflicted: Option<&Pin>,
+    is_last: bool,
 ) -> Result<Option<Attempt>, ReadError> {
     let guards = call.guards;
     let manager = call.field_manager();
@@ -171,6 +173,8 @@ async fn check(
     }
     let targets = read(guards, reader, call.info, op).await?;
     let is_concerned = targets.objects.iter().any(|it| table.concerns(op, it));
+    // The last attempt leaves out the version of an object, so that one that keeps changing can
+    // still be deleted.
     let pin = targets.pin(op, is_concerned && !is_last);
     // The object is as it was, so the conflict is the caller's own.
     if conflicted == Some(&pin) {
@@ -204,13 +208,16 @@ pub(super) async fn run(
     let mut conflict: Option<(Pin, Response<Body>)> = None;
     let mut has_lagged = false;
     for attempt in 1..=ATTEMPTS {
-        let retry = (conflict.as_ref().map(|it| &it.0), attempt == ATTEMPTS);
-        let checked = match check(call, &op, &options, retry).await {
+        let conflicted = conflict.as_ref().map(|(pin, _)| pin);
+        let is_last = attempt == ATTEMPTS;
+        let checked = match check(call, &op, &options, conflicted, is_last).await {
             Ok(Some(checked)) => checked,
             Ok(None) => break,
             Err(ReadError::Shed(refusal)) if call.guards.table.enforces(&op) => {
                 return Err(*refusal);
             }
+            // The object may be corrupt. Sending the request unchecked is safe, because an
+            // apiserver that honours the option refuses to delete a readable object with it.
             Err(ReadError::Status(_, StatusCode::INTERNAL_SERVER_ERROR))
                 if options.is_unsafe && Box::pin(call.honours_unsafe_deletion(&op)).await? =>
             {
@@ -236,6 +243,8 @@ pub(super) async fn run(
         if response.status() != StatusCode::CONFLICT || !is_pinned {
             return Ok(response);
         }
+        // The guards' own precondition may have caused the conflict, so the object is checked
+        // again.
         conflict = Some((pin, response));
     }
     match conflict {

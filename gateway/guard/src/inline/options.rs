@@ -95,13 +95,14 @@ impl Options {
             return None;
         }
         let fields = [(1, "uid", &pin.uid), (2, "resourceVersion", &pin.version)];
-        let fields = fields.into_iter().filter(|it| !it.2.is_empty());
+        let fields = fields.into_iter().filter(|(_, _, value)| !value.is_empty());
         if self.is_protobuf {
             // The envelope's `raw` and the options' `preconditions` both have the number 2. Of two
             // fields with one number, the last counts.
             let mut envelope = self.body.to_vec();
             let mut preconditions = Vec::new();
-            let mut options = wire::open(&self.body).ok()?.1.to_vec();
+            let (_, options) = wire::open(&self.body).ok()?;
+            let mut options = options.to_vec();
             for (number, _, value) in fields {
                 encoding::string::encode(number, value, &mut preconditions);
             }

@@ -10,7 +10,7 @@ use sluice_core::status::Refusal;
 use super::body::{self, ANY_TYPE, APPLY, JSON};
 use super::call::Call;
 use super::{ATTEMPTS, estimate, predict};
-use crate::rules::{Case, Decision, Operation, ReadError, Reader as _, text};
+use crate::rules::{Case, Change, Decision, Operation, ReadError, Reader as _, text};
 
 const VERSION: &str = "/metadata/resourceVersion";
 
@@ -122,9 +122,10 @@ fn examine<'a, 'c: 'a>(
     });
     let manager = call.field_manager();
     let guards = call.guards;
+    let change = Change { old, new };
     guards
         .table
-        .examine_update(op, Some(&manager), Some(&options), (old, new), guards.now())
+        .examine_update(op, Some(&manager), Some(&options), change, guards.now())
 }
 
 /// `None` unless the body shows that the labels and replicas of the result pass the guards.

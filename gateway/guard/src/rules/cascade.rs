@@ -45,6 +45,13 @@ impl Cause {
     }
 }
 
+/// An object that a request deletes, and why.
+#[derive(Clone, Copy)]
+pub(super) struct Deleted<'a> {
+    pub(super) object: &'a Value,
+    pub(super) cause: Cause,
+}
+
 impl Guards {
     /// Whether this is the cleanup of a namespace whose deletion was allowed, and no limit counts it.
     pub(crate) async fn is_cleanup(
@@ -53,7 +60,10 @@ impl Guards {
         reader: &impl Reader,
         now: Duration,
     ) -> Result<bool, Refusal> {
-        let counts = |it: &&Guard| matches!(&it.rule, Rule::DeletionLimit(it) if it.count_cascades);
+        let counts = |guard: &&Guard| match &guard.rule {
+            Rule::DeletionLimit(spec) => spec.count_cascades,
+            _ => false,
+        };
         Ok(op.is_by_controller(COLLECTORS)
             && !self.covering(op).iter().any(counts)
             && self
@@ -85,30 +95,39 @@ impl Guards {
         objects: &[&'a Value],
         reader: &impl Reader,
         now: u64,
-    ) -> Result<Vec<(&'a Value, Cause)>, Refusal> {
-        let mut causes: Vec<_> = objects.iter().map(|it| (*it, Cause::Direct)).collect();
+    ) -> Result<Vec<Deleted<'a>>, Refusal> {
+        let mut causes: Vec<_> = objects
+            .iter()
+            .map(|object| Deleted {
+                object,
+                cause: Cause::Direct,
+            })
+            .collect();
+        // Only the collectors carry out a cascade. Any other caller's deletion is direct, even if
+        // the object's owner is gone.
         if !op.is_by_controller(COLLECTORS) {
             return Ok(causes);
         }
         {
             let mut book = self.ledger.lock();
-            for (object, cause) in &mut causes {
+            for Deleted { object, cause } in &mut causes {
                 for owner in owners(object) {
                     *cause = book.cause(text(owner, "/uid"), now).max(*cause);
                 }
             }
         }
         // The namespace is read only if that can change a decision.
-        let open = || causes.iter().filter(|it| it.1 != Cause::Deliberate);
-        let needs = |guard: &Guard| open().any(|(object, _)| guard.concerns(op, *object));
+        let open = || causes.iter().filter(|it| it.cause != Cause::Deliberate);
+        let needs = |guard: &Guard| open().any(|deleted| guard.concerns(op, deleted.object));
         let is_enforced = self
             .active()
             .any(|it| it.mode == Mode::Enforce && needs(it));
         let read = self.is_in_deleted_namespace(op, reader, now);
+        // A read that is shed fails the request only if an enforcing guard depends on it.
         let skip = |shed| if is_enforced { Err(shed) } else { Ok(false) };
         if self.active().any(needs) && read.await.or_else(skip)? {
-            for (_, cause) in &mut causes {
-                *cause = Cause::Deliberate;
+            for deleted in &mut causes {
+                deleted.cause = Cause::Deliberate;
             }
         }
         Ok(causes)
@@ -119,7 +138,7 @@ impl Guards {
         &self,
         book: &mut LedgerState,
         op: &Operation<'_>,
-        causes: &[(&Value, Cause)],
+        causes: &[Deleted<'_>],
         decision: &mut Decision,
         now: u64,
     ) {
@@ -127,7 +146,7 @@ impl Guards {
             return;
         }
         // An override also counts for an owner that did not need it.
-        let objects: Vec<&Value> = causes.iter().map(|(it, _)| *it).collect();
+        let objects: Vec<&Value> = causes.iter().map(|it| it.object).collect();
         let is_overridden = !decision.overridden.is_empty()
             || book.use_override(op, &objects, false, now, &mut decision.receipt);
         // Too much can hang on a CRD to let it all go without an operator's override.
@@ -138,7 +157,7 @@ impl Guards {
         {
             return;
         }
-        for &(object, cause) in causes {
+        for &Deleted { object, cause } in causes {
             let next = if is_overridden || cause == Cause::Deliberate {
                 Cause::Deliberate
             } else {

@@ -10,7 +10,7 @@ use serde_json::Value;
 use sluice_core::mode::Mode;
 
 use super::budget::{self, Claim};
-use super::cascade::Cause;
+use super::cascade::Deleted;
 use super::ledger::{LedgerState, millis};
 use super::limit::{Population, Verdict};
 use super::object::{condition, text};
@@ -34,6 +34,18 @@ impl Charge<'_> {
     }
 }
 
+/// What one deletion would take from a budget, and the guard that checks it.
+pub(super) struct BudgetCharge<'a> {
+    pub(super) guard: &'a Guard,
+    pub(super) claim: Claim<'a>,
+}
+
+/// A workload before and after an update.
+pub(super) struct TrackedUpdate<'a> {
+    pub(super) old: &'a Value,
+    pub(super) new: Cow<'a, Value>,
+}
+
 /// A request, with the results of all reads.
 pub(crate) struct Case<'a> {
     op: &'a Operation<'a>,
@@ -41,11 +53,11 @@ pub(crate) struct Case<'a> {
     pub(super) objects: Vec<&'a Value>,
     pub(super) findings: Vec<Finding<'a>>,
     pub(super) charges: Vec<Charge<'a>>,
-    pub(super) claims: Vec<(&'a Guard, Claim<'a>)>,
+    pub(super) claims: Vec<BudgetCharge<'a>>,
     /// The deleted objects whose dependents will follow.
-    pub(super) owners: Vec<(&'a Value, Cause)>,
-    /// A workload before and after an update, if its confirmations are tracked.
-    pub(super) tracked: Option<(&'a Value, Cow<'a, Value>)>,
+    pub(super) owners: Vec<Deleted<'a>>,
+    /// Set if the confirmations of an updated workload are tracked.
+    pub(super) tracked: Option<TrackedUpdate<'a>>,
 }
 
 impl<'a> Case<'a> {
@@ -69,7 +81,7 @@ impl<'a> Case<'a> {
     /// Whether an enforcing guard objects, or has to count the request.
     pub(crate) fn can_be_denied(&self) -> bool {
         let limits = self.charges.iter().map(|charge| charge.guard);
-        let mut counting = limits.chain(self.claims.iter().map(|(guard, _)| *guard));
+        let mut counting = limits.chain(self.claims.iter().map(|charge| charge.guard));
         self.findings.iter().any(Finding::is_enforced)
             || counting.any(|guard| guard.mode == Mode::Enforce)
     }
@@ -85,7 +97,7 @@ impl<'a> Case<'a> {
     /// Its findings, with those of budgets.
     fn findings(&self, book: &mut LedgerState) -> Vec<Finding<'a>> {
         let mut findings = self.findings.clone();
-        for (guard, claim) in &self.claims {
+        for BudgetCharge { guard, claim } in &self.claims {
             let problem = book.reservations.check(claim);
             findings.extend(problem.map(|it| Finding::new(guard, it)));
         }
@@ -94,6 +106,8 @@ impl<'a> Case<'a> {
 
     /// Whether an enforcing limit counts it, or it may use an override.
     fn needs_shared_state(&self, book: &mut LedgerState, now: u64) -> bool {
+        // A request that would be denied needs it too, because an override may have been granted at
+        // another replica.
         self.charges.iter().any(Charge::is_enforced)
             || self.findings(book).iter().any(Finding::is_enforced)
             || (!self.owners.is_empty() && book.has_override(self.op, now))
@@ -114,11 +128,11 @@ impl Guards {
         case.findings.is_empty()
             && case.charges.is_empty()
             && case.claims.is_empty()
-            && !case.owners.iter().any(|(object, _)| is_protected(object))
+            && !case.owners.iter().any(|owner| is_protected(owner.object))
             && case
                 .tracked
                 .as_ref()
-                .is_none_or(|(old, new)| replicas::staleness(old, new).is_none())
+                .is_none_or(|update| replicas::staleness(update.old, &update.new).is_none())
             && !self.has_override(op, now)
     }
 
@@ -194,6 +208,7 @@ impl Guards {
                 book.set_latch(&guard.id, reason, &op.user.name, now);
                 decision.has_latched = true;
             }
+            // The taint controller soon stops retrying, so its pods are noted for `reset` to name.
             for charge in case.charges.iter().filter(|_| !op.is_dry_run) {
                 for pod in charge.objects.iter().filter(|it| is_taint_eviction(op, it)) {
                     book.abandon(&charge.guard.id, pod);
@@ -210,7 +225,7 @@ impl Guards {
                         .drop_finished_names(op.resource, population);
                 }
             }
-            for (_, claim) in &case.claims {
+            for BudgetCharge { claim, .. } in &case.claims {
                 book.reservations.reserve(claim, now, receipt);
             }
             self.remember_owners(book, op, &case.owners, &mut decision, now);
@@ -244,18 +259,28 @@ impl Guards {
                     }
                     Verdict::Exceeded(reason) => (reason, false),
                 };
-            findings.push(if is_latched {
-                let once = self.override_command(op);
-                let cluster = &self.cluster;
-                let id = &guard.id;
-                Finding::new(guard, format!("the limit is latched: {reason}")).remedy(format!(
-                    "To allow this deletion only, run: {once}. To resume deletions once the cause is fixed, run: sluice guard reset {cluster} {id}"
-                ))
+            let finding = if is_latched {
+                self.latched_finding(guard, op, &reason)
             } else {
                 Finding::new(guard, reason)
-            });
+            };
+            findings.push(finding);
         }
         exceeded
+    }
+
+    fn latched_finding<'a>(
+        &self,
+        guard: &'a Guard,
+        op: &Operation<'_>,
+        reason: &str,
+    ) -> Finding<'a> {
+        let once = self.override_command(op);
+        let cluster = &self.cluster;
+        let id = &guard.id;
+        Finding::new(guard, format!("the limit is latched: {reason}")).remedy(format!(
+            "To allow this deletion only, run: {once}. To resume deletions once the cause is fixed, run: sluice guard reset {cluster} {id}"
+        ))
     }
 }
 
@@ -265,8 +290,10 @@ fn finish(book: &mut LedgerState, case: &Case<'_>, decision: &Decision, now: u64
         return;
     }
     book.count(decision);
-    if let (Some((old, new)), None) = (&case.tracked, &decision.denial) {
-        replicas::track(book, old, new, now);
+    if let Some(update) = &case.tracked
+        && decision.denial.is_none()
+    {
+        replicas::track(book, update.old, &update.new, now);
     }
 }
 

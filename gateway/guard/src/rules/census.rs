@@ -15,8 +15,14 @@ use super::reader::ReadError;
 /// A failure is shared too, or a queue of deletions would wait for one timeout after another.
 type Uids = Result<Arc<HashSet<String>>, ReadError>;
 
-/// When the last list began, and its result. Locked while the next one runs.
-type Last = tokio::sync::Mutex<Option<(Instant, Uids)>>;
+/// A list that has ended.
+struct Listed {
+    began: Instant,
+    uids: Uids,
+}
+
+/// The last list. Locked while the next one runs.
+type Last = tokio::sync::Mutex<Option<Listed>>;
 
 /// By the path of a resource. Bounded by the deletions that are waiting.
 #[derive(Default)]
@@ -29,8 +35,12 @@ impl Census {
         let last = self.join(path);
         let mut last = last.lock().await;
         match &*last {
-            Some((began, uids)) if *began > arrived => uids.clone(),
-            _ => last.insert((clock::now(), list.await)).1.clone(),
+            Some(Listed { began, uids }) if *began > arrived => uids.clone(),
+            _ => {
+                let began = clock::now();
+                let uids = list.await;
+                last.insert(Listed { began, uids }).uids.clone()
+            }
         }
     }
 

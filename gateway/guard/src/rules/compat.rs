@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::table::Rule;
 use super::{
-    ClusterState, Decision, Deletion, GuardPlan, GuardSpec, Guards, Ledger, Operation, RulePlan,
-    SpecError,
+    Change, ClusterState, Decision, Deletion, GuardPlan, GuardSpec, Guards, Ledger, Operation,
+    RulePlan, SpecError,
 };
 
 impl Guards {
@@ -76,7 +76,8 @@ impl Guards {
         new: &Value,
         now: Duration,
     ) -> Decision {
-        self.decide_alone(&self.examine_update(op, None, None, (old, new), now), now)
+        let case = self.examine_update(op, None, None, Change { old, new }, now);
+        self.decide_alone(&case, now)
     }
 
     /// Keeps the feeds of limits and budgets running, samples peaks, and drops expired state. Call

@@ -156,8 +156,8 @@ fn on_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::Result<T
 fn parse(source: &str) -> Result<IdedExpr, Invalid> {
     let parser = Parser::new().max_recursion_depth(DEPTH_MAX);
     let parsed = parser.enable_optional_syntax(true).parse(source);
-    parsed.map_err(|it| {
-        let place = it.errors.first().map(|error| {
+    parsed.map_err(|failure| {
+        let place = failure.errors.first().map(|error| {
             let (line, column) = error.pos;
             format!(" at {line}:{column}: {}", error.msg)
         });
@@ -252,10 +252,13 @@ fn meter(node: &mut IdedExpr, names: &mut HashSet<String>) -> Result<(), Invalid
                 }
             }
         }
-        Expr::Comprehension(it) => {
-            let it = &mut **it;
-            names.extend([it.iter_var.clone(), it.accu_var.clone()]);
-            names.extend(it.iter_var2.clone());
+        Expr::Comprehension(comprehension) => {
+            let comprehension = &mut **comprehension;
+            names.extend([
+                comprehension.iter_var.clone(),
+                comprehension.accu_var.clone(),
+            ]);
+            names.extend(comprehension.iter_var2.clone());
             let call = |name: &str, args| IdedExpr {
                 id,
                 expr: Expr::Call(CallExpr {
@@ -264,16 +267,16 @@ fn meter(node: &mut IdedExpr, names: &mut HashSet<String>) -> Result<(), Invalid
                     args,
                 }),
             };
-            let condition = std::mem::take(&mut it.loop_cond);
-            it.loop_cond = call(
+            let condition = std::mem::take(&mut comprehension.loop_cond);
+            comprehension.loop_cond = call(
                 operators::LOGICAL_AND,
                 vec![call(SPEND, Vec::new()), condition],
             );
             children.extend([
-                &mut it.iter_range,
-                &mut it.accu_init,
-                &mut it.loop_step,
-                &mut it.result,
+                &mut comprehension.iter_range,
+                &mut comprehension.accu_init,
+                &mut comprehension.loop_step,
+                &mut comprehension.result,
             ]);
         }
         Expr::Ident(_) | Expr::Literal(_) | Expr::Unspecified => {}

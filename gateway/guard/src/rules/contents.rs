@@ -118,8 +118,8 @@ async fn bound_volume(
         return Ok(None);
     }
     let volume = reader.get(VOLUMES.api().object("", name)).await?;
-    let is_held = volume.is_some_and(|it| {
-        text(&it, "/spec/claimRef/uid") == uid(claim) && is_protected(scope, VOLUMES, &it)
+    let is_held = volume.is_some_and(|volume| {
+        text(&volume, "/spec/claimRef/uid") == uid(claim) && is_protected(scope, VOLUMES, &volume)
     });
     Ok(is_held.then(|| "a protected PersistentVolume".to_owned()))
 }
@@ -185,8 +185,8 @@ async fn any_protected(
         let list = List::new(resource, namespace, &selector, "")
             .with_contents(needs_contents(resource, &selector));
         if list
-            .any(reader, |it| {
-                is_wanted(it) && is_protected(scope, resource, it)
+            .any(reader, |object| {
+                is_wanted(object) && is_protected(scope, resource, object)
             })
             .await?
         {

@@ -64,7 +64,8 @@ pub(super) fn copier<'a>(
         labels.is_some_and(|it| it.get(format!("f:{key}")).is_some())
     };
     let entries = items(object, "/metadata/managedFields").iter();
-    let mut writers = entries.filter(|it| keys.iter().any(|key| has(it, key)));
+    let mut writers = entries.filter(|entry| keys.iter().any(|key| has(entry, key)));
+    // If a second manager has written a protecting label too, the label is more than a copy.
     let (Some(entry), None) = (writers.next(), writers.next()) else {
         return None;
     };

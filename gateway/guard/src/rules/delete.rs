@@ -11,7 +11,7 @@ use sluice_core::status::Refusal;
 
 use super::budget;
 use super::cascade::{COLLECTORS, Cause};
-use super::case::{Case, Charge};
+use super::case::{BudgetCharge, Case, Charge};
 use super::contents;
 use super::copies::{copier, is_callers_copy};
 use super::ledger::millis;
@@ -99,9 +99,9 @@ impl Guards {
             for guard in self.covering(op) {
                 let checked: Vec<&Value> = causes
                     .iter()
-                    .filter(|(_, cause)| !cause.passes(guard, op.resource))
-                    .filter(|(object, cause)| !deletion.is_cleanup(guard, object, *cause))
-                    .map(|(object, _)| *object)
+                    .filter(|it| !it.cause.passes(guard, op.resource))
+                    .filter(|it| !deletion.is_cleanup(guard, it.object, it.cause))
+                    .map(|it| it.object)
                     .collect();
                 let gathered = self
                     .gather(guard, deletion, &checked, reader, &mut case)
@@ -111,12 +111,16 @@ impl Guards {
                     Err(ReadError::Shed(refusal)) if guard.mode == Mode::Enforce => {
                         return Err(*refusal);
                     }
+                    // A failed read is a finding, so an enforcing guard denies what it cannot
+                    // verify, and an observing guard lets the deletion go on.
                     Err(why) => case
                         .findings
                         .push(Finding::unverified(guard, &why.to_string())),
                 }
             }
         }
+        // Owners are remembered even if no guard concerns them, because one may concern their
+        // dependents.
         if !deletion.orphans && can_own(op.resource) {
             case.owners = causes;
         }
@@ -146,6 +150,8 @@ impl Guards {
                 }
             }
             Rule::FenceBeforeDelete { .. } => {
+                // The fence also looks at terminating pods, which a forced deletion removes at
+                // once.
                 case.objects = deletion.objects.iter().collect();
                 let finding = self.unfenced(guard, op, deletion.objects, deletion.options, reader);
                 case.findings.extend(finding.await?);
@@ -154,6 +160,9 @@ impl Guards {
             Rule::DeletionLimit(spec) => {
                 let is_latched = self.ledger.lock().is_surely_latched(&guard.id);
                 let mut population = None;
+                // A latched limit decides without its population, which can cost a list. Without
+                // `keepPercent`, the population only serves to drop the names of finished deletions
+                // from the shared state, and only the cache can show those.
                 if spec.keep_percent.is_some() && !is_latched {
                     population = Some(limit::population(guard, op.resource, reader).await?);
                 } else if self.ledger.lock().has_excess_names(guard) {
@@ -168,7 +177,10 @@ impl Guards {
             }
             Rule::DisruptionBudget => {
                 let claims = budget::claims(self, op, &protected, reader).await?;
-                case.claims.extend(claims.into_iter().map(|it| (guard, it)));
+                let charges = claims
+                    .into_iter()
+                    .map(|claim| BudgetCharge { guard, claim });
+                case.claims.extend(charges);
             }
             Rule::ScaleBeforeDelete
             | Rule::ExplicitPodDeletion

@@ -48,7 +48,7 @@ impl Guards {
         } else {
             among_deleted_pods(guard, op, objects, options, reader).await?
         };
-        Ok(found.map(|(node, pods)| {
+        Ok(found.map(|SilentNode { node, pods }| {
             let mut names: Vec<String> = pods.iter().take(NAMES_MAX).cloned().collect();
             if pods.len() > NAMES_MAX {
                 names.push(format!("and {} more", pods.len() - NAMES_MAX));
@@ -69,8 +69,11 @@ impl Guards {
     }
 }
 
-/// The first silent node, with the names of its protected pods.
-type Found<'a> = Option<(&'a str, BTreeSet<String>)>;
+/// A silent node, with the names of the protected pods that may still run on it.
+struct SilentNode<'a> {
+    node: &'a str,
+    pods: BTreeSet<String>,
+}
 
 async fn among_deleted_pods<'a>(
     guard: &Guard,
@@ -78,7 +81,7 @@ async fn among_deleted_pods<'a>(
     pods: &'a [Value],
     options: Option<&Value>,
     reader: &impl Reader,
-) -> Result<Found<'a>, ReadError> {
+) -> Result<Option<SilentNode<'a>>, ReadError> {
     let mut by_node = BTreeMap::<&str, BTreeSet<String>>::new();
     for pod in pods {
         let node = text(pod, "/spec/nodeName");
@@ -91,7 +94,7 @@ async fn among_deleted_pods<'a>(
     for (name, pods) in by_node {
         let node = reader.get(NODES.api().object("", name)).await?;
         if node.as_ref().is_some_and(is_silent) {
-            return Ok(Some((name, pods)));
+            return Ok(Some(SilentNode { node: name, pods }));
         }
     }
     Ok(None)
@@ -102,7 +105,7 @@ async fn on_deleted_node<'a>(
     op: &Operation<'_>,
     nodes: &'a [Value],
     reader: &impl Reader,
-) -> Result<Found<'a>, ReadError> {
+) -> Result<Option<SilentNode<'a>>, ReadError> {
     for node in nodes {
         if !is_silent(node) || is_terminating(node) || op.is_by_kubelet(node.name()) {
             continue;
@@ -113,7 +116,10 @@ async fn on_deleted_node<'a>(
             pods.extend(page.iter().filter(|pod| may_run(guard, pod)).map(full_name));
         }
         if !pods.is_empty() {
-            return Ok(Some((node.name(), pods)));
+            return Ok(Some(SilentNode {
+                node: node.name(),
+                pods,
+            }));
         }
     }
     Ok(None)

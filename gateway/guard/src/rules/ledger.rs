@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sluice_core::mode::Mode;
 
-use super::budget::Reservations;
+use super::budget::{Reservation, Reservations};
 use super::cascade::Cause;
 use super::limit::{Abandoned, Latch, Limit, Periods};
 use super::object::{Labelled as _, uid};
@@ -53,17 +53,57 @@ struct Saved {
     /// The owners that were a controller's copy.
     #[serde(default, skip_serializing_if = "HashSet::is_empty")]
     copies: HashSet<String>,
-    /// By UID, a confirmation of replicas that no longer counts, and since when.
+    /// By the UID of the workload.
     #[serde(default)]
-    stale: HashMap<String, (i64, u64)>,
+    stale: HashMap<String, StaleConfirmation>,
     /// Granted at this replica only, although it shares its state.
     #[serde(default)]
     local_overrides: Overrides,
     /// The limits that only observe, while the others are shared.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     local_limits: BTreeMap<String, Limit>,
-    /// The ID and serial of the shared state that includes these limits and overrides.
-    copy_of: Option<(String, u64)>,
+    /// The shared state that includes these limits and overrides.
+    copy_of: Option<SharedVersion>,
+}
+
+/// A confirmation of replicas that no longer counts. It is stored as an array.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(from = "(i64, u64)", into = "(i64, u64)")]
+struct StaleConfirmation {
+    replicas: i64,
+    since_ms: u64,
+}
+
+impl From<(i64, u64)> for StaleConfirmation {
+    fn from((replicas, since_ms): (i64, u64)) -> Self {
+        StaleConfirmation { replicas, since_ms }
+    }
+}
+
+impl From<StaleConfirmation> for (i64, u64) {
+    fn from(StaleConfirmation { replicas, since_ms }: StaleConfirmation) -> Self {
+        (replicas, since_ms)
+    }
+}
+
+/// One version of the shared state. It is stored as an array.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(from = "(String, u64)", into = "(String, u64)")]
+struct SharedVersion {
+    id: String,
+    serial: u64,
+}
+
+impl From<(String, u64)> for SharedVersion {
+    fn from((id, serial): (String, u64)) -> Self {
+        SharedVersion { id, serial }
+    }
+}
+
+impl From<SharedVersion> for (String, u64) {
+    fn from(SharedVersion { id, serial }: SharedVersion) -> Self {
+        (id, serial)
+    }
 }
 
 #[derive(Clone, Copy, Default)]
@@ -89,15 +129,21 @@ pub(super) struct LedgerState {
     counts: HashMap<Arc<str>, Counts>,
 }
 
+/// The deletions of one request that one limit had not counted before.
+#[derive(Debug)]
+struct CountedDeletions {
+    guard: Arc<str>,
+    uids: Vec<String>,
+}
+
 /// What an allowed request was charged.
 #[derive(Debug, Default)]
 pub struct Receipt {
-    deletions: Vec<(Arc<str>, Vec<String>)>,
-    local_deletions: Vec<(Arc<str>, Vec<String>)>,
+    deletions: Vec<CountedDeletions>,
+    local_deletions: Vec<CountedDeletions>,
     owners: Vec<String>,
     deliberate: Vec<String>,
-    /// Budget UID and pod UID.
-    pub(super) reservations: Vec<(String, String)>,
+    pub(super) reservations: Vec<Reservation>,
     used_override: Option<u64>,
     used_local_override: Option<u64>,
 }
@@ -110,11 +156,11 @@ impl Receipt {
 
     /// The UIDs that limits have counted.
     pub(crate) fn counted(&self) -> impl Iterator<Item = &String> {
-        self.deletions.iter().flat_map(|(_, uids)| uids)
+        self.deletions.iter().flat_map(|counted| &counted.uids)
     }
 
     pub(super) fn refund(&self, limits: &mut BTreeMap<String, Limit>, overrides: &mut Overrides) {
-        for (guard, uids) in &self.deletions {
+        for CountedDeletions { guard, uids } in &self.deletions {
             if let Some(limit) = limits.get_mut(&**guard) {
                 limit.refund(uids);
             }
@@ -181,13 +227,14 @@ impl Ledger {
     /// Gives back what a request was charged, once it is certain that it changed nothing.
     pub fn release(&self, receipt: &Receipt) {
         let mut book = self.lock();
+        // A copy is never charged. The shared state is, and gets its own refund.
         if !book.is_copy {
             let Saved {
                 limits, overrides, ..
             } = &mut book.saved;
             receipt.refund(limits, overrides);
         }
-        for (guard, uids) in &receipt.local_deletions {
+        for CountedDeletions { guard, uids } in &receipt.local_deletions {
             if let Some(limit) = book.saved.local_limits.get_mut(&**guard) {
                 limit.refund(uids);
             }
@@ -263,7 +310,7 @@ impl Ledger {
             .saved
             .copy_of
             .as_ref()
-            .is_none_or(|(id, _)| *id != stored.id)
+            .is_none_or(|version| version.id != stored.id)
         {
             for (guard, own) in &book.saved.limits {
                 let limit = merged.limits.entry(guard.clone()).or_default();
@@ -272,7 +319,8 @@ impl Ledger {
             merged.overrides.merge(&book.saved.overrides);
             merged.expire(now);
         }
-        // Also without a deletion here, or a replica with a shorter period would drop its own.
+        // This replica's periods apply even if it has seen no deletion. Otherwise a replica with a
+        // shorter period would drop deletions that this one still has to count.
         for (guard, limit) in &mut merged.limits {
             if let Some(periods) = book.periods.get(guard) {
                 limit.keep_for(*periods);
@@ -301,7 +349,10 @@ impl Ledger {
         }
         book.saved.limits = limits;
         book.saved.overrides = state.overrides.clone();
-        let copy_of = Some((state.id.clone(), state.serial));
+        let copy_of = Some(SharedVersion {
+            id: state.id.clone(),
+            serial: state.serial,
+        });
         if is_stored && book.saved.copy_of != copy_of {
             book.saved.copy_of = copy_of;
             book.revision += 1;
@@ -317,7 +368,7 @@ impl Ledger {
         now: Duration,
     ) -> Option<Reset> {
         let reset = draft.reset(key, guard, millis(now))?;
-        // Or a deletion in the same draft would latch it again.
+        // With the old peak, a deletion in the same draft would latch the limit again.
         self.lock().limit(guard).peaks.clear();
         Some(reset)
     }
@@ -424,10 +475,14 @@ impl LedgerState {
     ) {
         self.revision += 1;
         let uids = self.limit_of(guard).charge(resource, objects, now);
+        let counted = CountedDeletions {
+            guard: Arc::clone(&guard.id),
+            uids,
+        };
         if self.is_local(guard) {
-            receipt.local_deletions.push((Arc::clone(&guard.id), uids))
+            receipt.local_deletions.push(counted);
         } else {
-            receipt.deletions.push((Arc::clone(&guard.id), uids))
+            receipt.deletions.push(counted);
         }
     }
 
@@ -445,6 +500,8 @@ impl LedgerState {
         }
         self.revision += 1;
         make_room(&mut self.saved.owners, OWNERS_MAX, |at| *at);
+        // The receipt names only what this request adds, so that its refund does not take back an
+        // earlier deletion of the same owner.
         if self.saved.owners.insert(uid.to_owned(), now).is_none() {
             receipt.owners.push(uid.to_owned());
         }
@@ -465,17 +522,20 @@ impl LedgerState {
         let Some(at) = self.saved.owners.get_mut(owner) else {
             return Cause::Direct;
         };
+        // Each dependent renews the entry, so that it does not expire during a long cascade.
         *at = now;
-        match self.saved.deliberate.contains(owner) {
-            true => Cause::Deliberate,
-            false if self.saved.copies.contains(owner) => Cause::Copied,
-            false => Cause::Unchecked,
+        if self.saved.deliberate.contains(owner) {
+            Cause::Deliberate
+        } else if self.saved.copies.contains(owner) {
+            Cause::Copied
+        } else {
+            Cause::Unchecked
         }
     }
 
     /// The confirmed number of replicas that no longer counts for this workload.
     pub(super) fn stale_confirmation(&self, uid: &str) -> Option<i64> {
-        self.saved.stale.get(uid).map(|(replicas, _)| *replicas)
+        self.saved.stale.get(uid).map(|stale| stale.replicas)
     }
 
     pub(super) fn set_stale_confirmation(&mut self, uid: &str, replicas: Option<i64>, now: u64) {
@@ -485,8 +545,12 @@ impl LedgerState {
         self.revision += 1;
         self.saved.stale.remove(uid);
         if let Some(replicas) = replicas {
-            make_room(&mut self.saved.stale, STALE_MAX, |(_, at)| *at);
-            self.saved.stale.insert(uid.to_owned(), (replicas, now));
+            make_room(&mut self.saved.stale, STALE_MAX, |stale| stale.since_ms);
+            let stale = StaleConfirmation {
+                replicas,
+                since_ms: now,
+            };
+            self.saved.stale.insert(uid.to_owned(), stale);
         }
     }
 

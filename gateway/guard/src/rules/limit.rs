@@ -94,22 +94,64 @@ impl Periods {
     }
 }
 
+/// The size of a population at one time. It is stored as an array.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "(u64, usize)", into = "(u64, usize)")]
+pub(super) struct Sample {
+    at_ms: u64,
+    count: usize,
+}
+
+impl From<(u64, usize)> for Sample {
+    fn from((at_ms, count): (u64, usize)) -> Self {
+        Sample { at_ms, count }
+    }
+}
+
+impl From<Sample> for (u64, usize) {
+    fn from(Sample { at_ms, count }: Sample) -> Self {
+        (at_ms, count)
+    }
+}
+
+/// The population for decisions whose snapshot is too old to count it. It is stored as an array.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(from = "(u64, usize)", into = "(u64, usize)")]
+struct Remaining {
+    /// The cache's revision by which names were last dropped.
+    revision: u64,
+    /// The objects that were left then, less those deleted since.
+    left: usize,
+}
+
+impl From<(u64, usize)> for Remaining {
+    fn from((revision, left): (u64, usize)) -> Self {
+        Remaining { revision, left }
+    }
+}
+
+impl From<Remaining> for (u64, usize) {
+    fn from(Remaining { revision, left }: Remaining) -> Self {
+        (revision, left)
+    }
+}
+
 /// The state of one limit.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Limit {
     pub(super) latch: Option<Latch>,
     deletions: VecDeque<Deletion>,
-    /// Per resource, times and populations in falling order: the first is the peak.
-    pub(super) peaks: BTreeMap<String, VecDeque<(u64, usize)>>,
+    /// Per resource, samples in falling order of size: the first is the peak.
+    pub(super) peaks: BTreeMap<String, VecDeque<Sample>>,
     #[serde(default)]
     pub(super) abandoned: Vec<Abandoned>,
     /// By time, the number of deletions whose objects the shared state has no room to name.
     #[serde(default)]
     unnamed: BTreeMap<u64, usize>,
-    /// Per resource, the revision by which names were last dropped, and the objects left since.
+    /// Per resource, what replaces the names that were dropped.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    remaining: BTreeMap<String, (u64, usize)>,
+    remaining: BTreeMap<String, Remaining>,
     pub(super) periods: Option<Periods>,
     /// When it was last reset in the shared state.
     #[serde(default)]
@@ -193,6 +235,7 @@ impl Limit {
         // A retry, or the webhook's review of a request that passed inline, is the same deletion.
         let known: HashSet<&str> = recent.clone().map(|it| it.uid.as_str()).collect();
         let new = objects.iter().filter(|it| !known.contains(uid(it))).count();
+        // This comes before the latch, so that a deletion that was already counted can finish.
         if new == 0 {
             return Verdict::Within;
         }
@@ -201,7 +244,9 @@ impl Limit {
         }
         let named = recent.filter(|it| it.counts).count() + new;
         let unnamed = self.unnamed.iter().filter(|(at, _)| **at > since);
-        let total = unnamed.map(|it| *it.1).fold(named, usize::saturating_add);
+        let total = unnamed
+            .map(|(_, count)| *count)
+            .fold(named, usize::saturating_add);
         if u32::try_from(total).unwrap_or(u32::MAX) > spec.max {
             let per = span(spec.per);
             let max = spec.max;
@@ -235,15 +280,19 @@ impl Limit {
         let resource = resource.qualified();
         let alive = self.alive(&resource, population);
         let samples = self.peaks.entry(resource).or_default();
-        samples.retain(|&(_, count)| count > alive);
-        samples.push_back((now, alive));
-        (alive, samples.front().map_or(alive, |&(_, peak)| peak))
+        // An earlier sample that is no larger expires first, so it can never be the peak again.
+        samples.retain(|sample| sample.count > alive);
+        samples.push_back(Sample {
+            at_ms: now,
+            count: alive,
+        });
+        (alive, samples.front().map_or(alive, |peak| peak.count))
     }
 
     fn alive(&self, resource: &str, population: &Population) -> usize {
         // An older snapshot still has objects whose deletions are no longer named.
         if let Population::Cached(_, snapshot) = population
-            && let Some(&(revision, left)) = self.remaining.get(resource)
+            && let Some(&Remaining { revision, left }) = self.remaining.get(resource)
             && snapshot.revision() < revision
         {
             return left;
@@ -255,7 +304,7 @@ impl Limit {
     fn expire(&mut self, spec: &LimitSpec, now: u64) {
         let peak_since = now.saturating_sub(millis(spec.peak_window));
         for samples in self.peaks.values_mut() {
-            samples.retain(|&(at, _)| at > peak_since);
+            samples.retain(|sample| sample.at_ms > peak_since);
         }
         self.keep_for(Periods::of(spec));
         self.prune(now);
@@ -273,6 +322,8 @@ impl Limit {
         if let Some(Periods { per_ms, peak_ms }) = self.periods {
             let since = now.saturating_sub(per_ms);
             self.unnamed.retain(|at, _| *at > since);
+            // Named deletions stay for the peak window too, because `keepPercent` subtracts those
+            // whose objects still exist.
             let since = since.min(now.saturating_sub(peak_ms));
             self.deletions.retain(|it| it.at_ms > since);
         }
@@ -298,7 +349,7 @@ impl Limit {
             })
             .collect();
         let uids = new.iter().map(|it| it.uid.clone()).collect();
-        if let Some((_, left)) = self.remaining.get_mut(&resource.qualified()) {
+        if let Some(Remaining { left, .. }) = self.remaining.get_mut(&resource.qualified()) {
             *left = left.saturating_sub(new.len());
         }
         self.deletions.extend(new);
@@ -322,7 +373,7 @@ impl Limit {
         let uids: HashSet<&String> = uids.iter().collect();
         self.deletions.retain(|deletion| {
             let is_refunded = uids.contains(&deletion.uid);
-            if let Some((_, left)) = self.remaining.get_mut(&deletion.resource) {
+            if let Some(Remaining { left, .. }) = self.remaining.get_mut(&deletion.resource) {
                 *left = left.saturating_add(is_refunded.into());
             }
             !is_refunded
@@ -365,10 +416,14 @@ impl Limit {
         let resource = resource.qualified();
         let left = self.alive(&resource, population);
         let remaining = self.remaining.entry(resource.clone()).or_default();
-        if snapshot.revision() < remaining.0 {
+        // A decision with a newer snapshot has already stored its count.
+        if snapshot.revision() < remaining.revision {
             return;
         }
-        *remaining = (snapshot.revision(), left);
+        *remaining = Remaining {
+            revision: snapshot.revision(),
+            left,
+        };
         // `keepPercent` would take a terminating object without a name for a live one.
         let has_floor = self.periods.is_none_or(|periods| periods.peak_ms > 0);
         let is_pending = |is_terminating: bool| has_floor || !is_terminating;
@@ -401,7 +456,7 @@ impl Limit {
         let dropped = self.deletions.drain(..excess).filter(|it| it.counts);
         let unnamed = std::mem::take(&mut self.unnamed).into_iter();
         for (at, added) in unnamed.chain(dropped.map(|it| (it.at_ms, 1))) {
-            // Powers of two, so that rounding again adds no error.
+            // The steps are powers of two, so that rounding again adds no error.
             let error_max = (now.saturating_sub(at) / UNNAMED_STEPS).max(UNNAMED_STEP_MIN_MS);
             let step = 1 << error_max.ilog2();
             let count = self.unnamed.entry(at.next_multiple_of(step)).or_default();

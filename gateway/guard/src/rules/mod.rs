@@ -44,6 +44,7 @@ pub(crate) use object::{is_terminating, items, uid};
 pub(crate) use operation::UNKNOWN_USER;
 pub(crate) use reader::{List, Page, ReadError, Reader};
 pub(crate) use shared::{Reset, SharedState};
+pub(crate) use update::Change;
 
 pub use ledger::{Ledger, Receipt};
 pub use limit::Latch;

@@ -11,6 +11,7 @@ use super::object::{
 };
 use super::operation::Operation;
 use super::table::{Finding, Guard};
+use super::update::Change;
 
 const CONFIRM: &str = "sluice.io/confirm-replicas";
 
@@ -28,9 +29,10 @@ impl ReplicasRule {
         &self,
         guard: &'g Guard,
         op: &Operation<'_>,
-        (old, new): (&Value, &Value),
+        change: Change<'_>,
         stale: Option<i64>,
     ) -> Option<Finding<'g>> {
+        let Change { old, new } = change;
         let is_autoscaler = op.is_by_controller(&["horizontal-pod-autoscaler"]);
         let is_increase = replicas(old).is_some() && replicas(new) > replicas(old);
         if replicas(old) == replicas(new)
@@ -78,10 +80,12 @@ fn is_by_owner(op: &Operation<'_>, object: &Value) -> bool {
 /// Whether `kubectl rollout undo` wrote the annotation. It is the one kubectl command that writes
 /// annotations as the manager `kubectl` without applying. Unlike the ledger, every replica sees this.
 fn is_restored(object: &Value) -> bool {
-    items(object, "/metadata/managedFields").iter().any(|it| {
-        (text(it, "/manager"), text(it, "/operation")) == ("kubectl", "Update")
-            && it.pointer(CONFIRM_FIELD).is_some()
-    })
+    items(object, "/metadata/managedFields")
+        .iter()
+        .any(|entry| {
+            (text(entry, "/manager"), text(entry, "/operation")) == ("kubectl", "Update")
+                && entry.pointer(CONFIRM_FIELD).is_some()
+        })
 }
 
 /// Notes whether an allowed update leaves a stale confirmation behind.

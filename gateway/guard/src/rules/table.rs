@@ -425,6 +425,7 @@ impl Guards {
             findings.iter().partition(|it| it.is_enforced());
         decision.observed = observed.iter().map(|it| self.denial(op, it)).collect();
         if let Some(first) = enforced.first() {
+            // One override lifts all enforced findings. Without one, the denial reports the first.
             let is_forced = enforced.iter().any(|finding| finding.guard.is_fence());
             if book.use_override(op, objects, is_forced, now, &mut decision.receipt) {
                 decision.overridden = enforced.iter().map(|it| Arc::clone(&it.guard.id)).collect();

@@ -5,11 +5,18 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::case::Case;
+use super::case::{Case, TrackedUpdate};
 use super::copies::is_callers_copy;
 use super::object::{is_terminating, number, uid};
 use super::operation::Operation;
 use super::table::{Finding, Guard, Guards, Rule};
+
+/// An object before and after an update.
+#[derive(Clone, Copy)]
+pub(crate) struct Change<'a> {
+    pub(crate) old: &'a Value,
+    pub(crate) new: &'a Value,
+}
 
 impl Guards {
     /// `manager` is the field manager of the request and `options` its UpdateOptions, if known.
@@ -18,14 +25,17 @@ impl Guards {
         op: &'a Operation<'a>,
         manager: Option<&str>,
         options: Option<&Value>,
-        (old, new): (&'a Value, &'a Value),
+        change: Change<'a>,
         now: Duration,
     ) -> Case<'a> {
+        let Change { old, new } = change;
         let new = match op.subresource {
             "scale" => Cow::Owned(scaled(old, new)),
             _ => Cow::Borrowed(new),
         };
         let mut guards = self.covering(op);
+        // The old object decides which guards apply, so an update cannot escape them by dropping
+        // the label.
         guards.retain(|guard| guard.scope.protects(op.resource, old));
         let has_confirmations = guards
             .iter()
@@ -33,13 +43,14 @@ impl Guards {
         let stale = has_confirmations
             .then(|| self.ledger.lock().stale_confirmation(uid(old)))
             .flatten();
+        let change = Change { old, new: &new };
         let findings: Vec<_> = guards
             .into_iter()
-            .filter_map(|guard| check(guard, op, manager, options, (old, &new), stale, now))
+            .filter_map(|guard| check(guard, op, manager, options, change, stale, now))
             .collect();
         let mut case = Case::new(op, vec![old]);
         case.findings = findings;
-        case.tracked = has_confirmations.then_some((old, new));
+        case.tracked = has_confirmations.then_some(TrackedUpdate { old, new });
         case
     }
 }
@@ -59,13 +70,16 @@ fn check<'g>(
     op: &Operation<'_>,
     manager: Option<&str>,
     options: Option<&Value>,
-    (old, new): (&Value, &Value),
+    change: Change<'_>,
     stale: Option<i64>,
     now: Duration,
 ) -> Option<Finding<'g>> {
+    let Change { old, new } = change;
     let before = guard.scope.protection(old);
     let after = guard.scope.protection(new);
     let is_weakened = (before.is_marked && !after.is_marked) || after.kruise < before.kruise;
+    // The deletion of a terminating object is already decided, so only the fence still needs its
+    // label.
     let needs_label = guard.is_fence() || !is_terminating(old);
     if is_weakened && needs_label && !is_callers_copy(&guard.scope, op, manager, old) {
         let mut problem = "it removes the label that protects this object".to_owned();
@@ -78,7 +92,7 @@ fn check<'g>(
         return None;
     }
     let problem = match &guard.rule {
-        Rule::ExplicitReplicas(rule) => return rule.check(guard, op, (old, new), stale),
+        Rule::ExplicitReplicas(rule) => return rule.check(guard, op, change, stale),
         Rule::ChangeWindow(schedule) => schedule.check(old, new, now),
         Rule::Cel(condition) => condition.check(op, options, old, Some(new)),
         Rule::CascadingDelete

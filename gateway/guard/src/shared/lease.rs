@@ -59,9 +59,15 @@ pub(super) enum Written {
     Conflict,
 }
 
+/// The connection that writes use.
+struct Connection {
+    direct: Direct,
+    opened: Instant,
+}
+
 pub(super) struct Lease {
     spec: SharedSpec,
-    connection: Option<(Direct, Instant)>,
+    connection: Option<Connection>,
     /// Selects the endpoint for writes, and moves on when that fails.
     endpoint: usize,
 }
@@ -87,7 +93,7 @@ impl Lease {
     }
 
     pub(super) async fn read(&mut self, cluster: &Cluster) -> Result<Stored, Error> {
-        let is_old = |(_, since): &mut (_, Instant)| clock::now() > *since + CONNECTION_AGE_MAX;
+        let is_old = |open: &mut Connection| clock::now() > open.opened + CONNECTION_AGE_MAX;
         self.connection.take_if(is_old);
         let client = Client::new(cluster, self.limits());
         let response = client.send(Request::get(self.path())).await?;
@@ -125,20 +131,27 @@ impl Lease {
 
     async fn send(&mut self, cluster: &Cluster, request: Request) -> Result<Written, Error> {
         let limits = self.limits();
+        // The connection is put back only after a success or a conflict, so the write after a
+        // failure opens a new one to the next endpoint.
         let open = self.connection.take();
         let endpoint = self.endpoint;
         let send = async {
-            let (direct, since) = match open {
+            let connection = match open {
                 Some(open) => open,
-                None => (connect(cluster, endpoint).await?, clock::now()),
+                None => Connection {
+                    direct: connect(cluster, endpoint).await?,
+                    opened: clock::now(),
+                },
             };
-            let response = Client::new(&direct, limits).send(request).await?;
+            let response = Client::new(&connection.direct, limits)
+                .send(request)
+                .await?;
             let written = match response.success() {
                 Ok(_) => Written::Stored,
                 Err(error) if is_conflict(&error) => Written::Conflict,
                 Err(error) => return Err(error),
             };
-            Ok((written, (direct, since)))
+            Ok((written, connection))
         };
         let sent = tokio::time::timeout(limits.timeout, send).await;
         let (written, open) = sent

@@ -26,9 +26,13 @@ const TURNS_TIMEOUT: Duration = Duration::from_millis(500);
 
 type WriteResult = Result<Written, Failure>;
 type Waiter = oneshot::Sender<WriteResult>;
-/// The state, and who has decided on it.
-type Draft = (SharedState, Vec<Waiter>);
 pub(super) type Offer = Result<Turn, Failure>;
+
+/// The state of a round, and the requests that have decided on it.
+struct Draft {
+    state: SharedState,
+    waiters: Vec<Waiter>,
+}
 
 /// A request that waits for the next round.
 pub(super) struct Ticket {
@@ -53,7 +57,7 @@ impl Turn {
         apply: impl FnOnce(&mut SharedState, Duration) -> T,
     ) -> Option<(T, oneshot::Receiver<WriteResult>)> {
         let mut draft = self.draft.lock();
-        let (state, waiters) = draft.as_mut()?;
+        let Draft { state, waiters } = draft.as_mut()?;
         let (waiter, outcome) = oneshot::channel();
         waiters.push(waiter);
         Some((apply(state, self.now), outcome))
@@ -130,7 +134,10 @@ impl Writer {
         let merged = self.ledger.merged(&base, now);
         self.ledger.adopt(&merged, exists && merged == base);
 
-        let (mut draft, mut waiters) = offer(merged, tickets, now).await;
+        let Draft {
+            state: mut draft,
+            mut waiters,
+        } = offer(merged, tickets, now).await;
         if exists && draft == base {
             // These decisions changed nothing, so the read alone makes them valid.
             notify(std::mem::take(&mut waiters), &Ok(Written::Stored));
@@ -203,7 +210,10 @@ impl Writer {
 
 /// Gives each request its turn. Returns the result, and who waits for its outcome.
 async fn offer(state: SharedState, tickets: Vec<Ticket>, now: Duration) -> Draft {
-    let draft = Arc::new(Mutex::new(Some((state, Vec::new()))));
+    let draft = Arc::new(Mutex::new(Some(Draft {
+        state,
+        waiters: Vec::new(),
+    })));
     let (pending, mut done) = mpsc::channel(1);
     for ticket in tickets {
         let _ = ticket.offer.send(Ok(Turn {

@@ -72,7 +72,8 @@ async fn is_rollout(
 }
 
 fn keeps_ordinal(set: &Value, pod: &Value) -> Option<bool> {
-    let ordinal: i64 = pod.name().rsplit_once('-')?.1.parse().ok()?;
+    let (_, suffix) = pod.name().rsplit_once('-')?;
+    let ordinal: i64 = suffix.parse().ok()?;
     let start = number(set, "/spec/ordinals/start").unwrap_or(0);
     Some((start..start.saturating_add(replicas(set)?)).contains(&ordinal))
 }

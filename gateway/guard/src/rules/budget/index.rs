@@ -138,7 +138,7 @@ impl BudgetIndex {
         };
         let labels = pairs(pod.pointer("/metadata/labels")).chain([UNINDEXED.to_owned()]);
         let candidates = labels.filter_map(|it| budgets.by_label.get(&it)).flatten();
-        let covering = candidates.filter(|it| it.selector.select(|key| pod.label(key)));
+        let covering = candidates.filter(|budget| budget.selector.select(|key| pod.label(key)));
         covering.cloned().collect()
     }
 }

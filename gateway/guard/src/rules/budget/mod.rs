@@ -42,6 +42,13 @@ pub(super) struct Claim<'a> {
     healthy: Option<HashSet<String>>,
 }
 
+/// A pod that an allowed deletion has reserved in a budget.
+#[derive(Debug)]
+pub(super) struct Reservation {
+    budget_uid: String,
+    pod_uid: String,
+}
+
 /// Per budget UID, the pods whose deletion was allowed, and when. Bounded by what budgets allow.
 #[derive(Default)]
 pub(super) struct Reservations(HashMap<String, HashMap<String, u64>>);
@@ -82,6 +89,8 @@ impl Reservations {
                 "PodDisruptionBudget {name:?} needs {desired} healthy pods and has {healthy}"
             ));
         }
+        // A live count shows which reserved pods still look healthy. Without one, every reservation
+        // is subtracted, although the status may already reflect some of them.
         let available = match (&claim.healthy, self.0.get(&budget.uid)) {
             (Some(healthy), Some(gone)) => {
                 signed(healthy.iter().filter(|it| !gone.contains_key(*it)).count()) - desired
@@ -98,17 +107,18 @@ impl Reservations {
         for pod in &claim.ready {
             let reserved = self.0.entry(budget.clone()).or_default();
             if reserved.insert((*pod).to_owned(), now).is_none() {
-                receipt
-                    .reservations
-                    .push((budget.clone(), (*pod).to_owned()));
+                receipt.reservations.push(Reservation {
+                    budget_uid: budget.clone(),
+                    pod_uid: (*pod).to_owned(),
+                });
             }
         }
     }
 
-    pub(super) fn release(&mut self, reservations: &[(String, String)]) {
-        for (budget, pod) in reservations {
-            if let Some(reserved) = self.0.get_mut(budget) {
-                reserved.remove(pod);
+    pub(super) fn release(&mut self, reservations: &[Reservation]) {
+        for reservation in reservations {
+            if let Some(reserved) = self.0.get_mut(&reservation.budget_uid) {
+                reserved.remove(&reservation.pod_uid);
             }
         }
     }
@@ -175,6 +185,8 @@ pub(super) async fn claims<'a>(
         // Such a budget may never allow anything, and a controller has no other way.
         claim.is_exempt = claim.budget.has_failed && op.is_by_program();
         let (new, reserved) = guards.ledger.lock().reservations.demand(claim);
+        // Counting the healthy pods costs a list. It can change the decision only if the status
+        // allows the claim and the reservations do not.
         if (1..=claim.budget.allowed).contains(&new) && new + reserved > claim.budget.allowed {
             claim.healthy = Some(healthy(&claim.budget, namespace, reader).await?);
         }

@@ -75,9 +75,9 @@ fn the_floor_holds_while_the_cache_or_the_list_still_shows_deleted_objects() {
     for is_cached in [false, true] {
         let mut rig = Rig::new(&[limit(100, Some(80))]);
         if is_cached {
-            nodes.iter().for_each(|it| rig.cluster.feed("nodes", it))
+            nodes.iter().for_each(|it| rig.cluster.feed("nodes", it));
         } else {
-            rig.cluster.list("/api/v1/nodes", &nodes)
+            rig.cluster.list("/api/v1/nodes", &nodes);
         }
         allowed(rig.delete(NODES, &node(0)));
         allowed(rig.delete(NODES, &node(1)));
@@ -145,9 +145,9 @@ fn cascades_pass_a_limit_unless_it_counts_them() {
         let mut rig = Rig::new(&[spec]);
         allowed(rig.delete(DEPLOYMENTS, &object("shop", "pool")));
         rig.user = user(COLLECTOR);
-        let owned = |it| {
+        let owned = |number| {
             with(
-                node(it),
+                node(number),
                 "metadata/ownerReferences",
                 json!([{"uid": "uid-pool"}]),
             )
