@@ -114,6 +114,11 @@ impl Source {
         (flag, file)
     }
 
+    fn file(&self) -> &Path {
+        let (_, file) = self.origin();
+        file
+    }
+
     fn error(&self, fault: String) -> AdminClientError {
         let (flag, file) = self.origin();
         let path = file.display().to_string();
@@ -128,7 +133,7 @@ impl Source {
     }
 
     fn pem<'a>(&'a self, text: &'a [u8]) -> Pem<'a> {
-        let file = self.origin().1;
+        let file = self.file();
         Pem { file, text }
     }
 
@@ -143,12 +148,17 @@ impl Source {
     }
 }
 
+/// A client certificate and its key.
+pub(super) struct ClientIdentity {
+    pub(super) chain: Source,
+    pub(super) key: Source,
+}
+
 /// How the client verifies the server, and identifies itself.
 pub(super) struct Credentials {
     pub(super) authority: Source,
     pub(super) server_name: Option<String>,
-    /// A certificate and its key.
-    pub(super) identity: Option<(Source, Source)>,
+    pub(super) identity: Option<ClientIdentity>,
     pub(super) token: Option<Source>,
 }
 
@@ -158,7 +168,7 @@ impl Credentials {
         let mut sources = vec![&self.authority];
         let (chain_text, key_text);
         let mut identity = None;
-        if let Some((chain, key)) = &self.identity {
+        if let Some(ClientIdentity { chain, key }) = &self.identity {
             chain_text = chain.read()?;
             key_text = key.read()?;
             identity = Some((chain.pem(&chain_text), key.pem(&key_text)));
@@ -166,7 +176,7 @@ impl Credentials {
         }
         let config = tls::client_config(self.authority.pem(&authority), identity);
         let config = config.map_err(|error| {
-            let named = sources.into_iter().find(|it| it.origin().1 == error.file);
+            let named = sources.into_iter().find(|it| it.file() == error.file);
             named.unwrap_or(&self.authority).error(error.reason)
         })?;
         let Some(name) = &self.server_name else {
@@ -201,10 +211,10 @@ impl AdminClient {
         let credentials = Credentials {
             authority: file("--certificate-authority", &connection.certificate_authority),
             server_name: None,
-            identity: Some((
-                file("--client-certificate", &connection.client_certificate),
-                file("--client-key", &connection.client_key),
-            )),
+            identity: Some(ClientIdentity {
+                chain: file("--client-certificate", &connection.client_certificate),
+                key: file("--client-key", &connection.client_key),
+            }),
             token: None,
         };
         AdminClient::connect(&connection.server, &credentials)

@@ -49,11 +49,11 @@ pub fn read(
         let lines = plural(summary.bad_lines, "bad line");
         warn(&format!("skipped {lines}; the first is {}", place(first)));
     }
-    warn_of_files(&summary.incomplete_files, |it| {
-        format!("a file ends early, at {}", place(it))
+    warn_of_files(&summary.incomplete_files, |line| {
+        format!("a file ends early, at {}", place(line))
     });
-    warn_of_files(&summary.skipped_files, |it| {
-        format!("skipped {}: {}", it.file, it.error)
+    warn_of_files(&summary.skipped_files, |skipped| {
+        format!("skipped {}: {}", skipped.file, skipped.error)
     });
     if summary.duplicates > 0 {
         let events = plural(summary.duplicates, "duplicate event");

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::admin_client::{AdminClient, AdminClientError, Credentials, Source};
+use super::admin_client::{AdminClient, AdminClientError, ClientIdentity, Credentials, Source};
 use super::fleet::{Fleet, REPLICAS_MAX, Service, ServiceName};
 use super::kubeconfig::{self, ADMIN_CONTEXT};
 
@@ -215,11 +215,9 @@ impl ConnectionArgs {
                     .or(context.authority)
                     .unwrap_or_else(|| dev("--certificate-authority", "ca.crt")),
                 server_name: self.tls_server_name.clone().or(context.server_name),
-                identity: needs_certificate.then(|| {
-                    (
-                        certificate.unwrap_or_else(|| dev("--client-certificate", "admin.crt")),
-                        key.unwrap_or_else(|| dev("--client-key", "admin.key")),
-                    )
+                identity: needs_certificate.then(|| ClientIdentity {
+                    chain: certificate.unwrap_or_else(|| dev("--client-certificate", "admin.crt")),
+                    key: key.unwrap_or_else(|| dev("--client-key", "admin.key")),
                 }),
                 token,
             },

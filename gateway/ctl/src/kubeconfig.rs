@@ -113,9 +113,15 @@ impl User {
             let name = format!("extra-{}", utf8_percent_encode(key, NON_ALPHANUMERIC));
             all.extend(values.iter().map(|it| header(&name, it)));
         }
-        all.retain(|it| !it.1.is_empty());
+        all.retain(|(_, value)| !value.is_empty());
         all
     }
+}
+
+/// A user's exec plugin, and the kubeconfig that names it.
+struct ExecLogin {
+    file: PathBuf,
+    plugin: Plugin,
 }
 
 /// The settings of one context.
@@ -134,8 +140,8 @@ pub(super) struct Context {
     pub(super) token: Option<Source>,
     /// The error to report unless flags give other credentials.
     pub(super) unsupported_login: Option<AdminClientError>,
-    /// The user's exec plugin and the file that names it. Only [`KubeconfigTarget`] runs it.
-    plugin: Option<(PathBuf, Plugin)>,
+    /// Only [`KubeconfigTarget`] runs it.
+    plugin: Option<ExecLogin>,
     plugin_config: Option<serde_json::Value>,
     /// Only [`KubeconfigTarget`] follows these two.
     proxy: Option<String>,
@@ -152,14 +158,17 @@ impl Files {
             let bytes = std::fs::read(path).map_err(|it| error(path, it.to_string()))?;
             // A byte order mark selects UTF-16, which is what PowerShell's `>` writes.
             let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
-            let parsed = serde_saphyr::from_str::<Option<Kubeconfig>>(&text).map_err(|it| {
-                // The parser's message quotes the file, which holds keys and tokens.
-                let line = it.location().map(|at| format!(" at line {}", at.line()));
-                error(
-                    path,
-                    format!("not a valid kubeconfig{}", line.unwrap_or_default()),
-                )
-            })?;
+            let parsed =
+                serde_saphyr::from_str::<Option<Kubeconfig>>(&text).map_err(|invalid| {
+                    // The parser's message quotes the file, which holds keys and tokens.
+                    let line = invalid
+                        .location()
+                        .map(|at| format!(" at line {}", at.line()));
+                    error(
+                        path,
+                        format!("not a valid kubeconfig{}", line.unwrap_or_default()),
+                    )
+                })?;
             Ok((path.clone(), parsed.unwrap_or_default()))
         };
         paths.iter().map(read).collect::<Result<_, _>>().map(Files)
@@ -219,7 +228,8 @@ impl Files {
             server_name: cluster.tls_server_name.clone(),
             proxy: cluster.proxy_url.clone().filter(|it| !it.is_empty()),
             authority: source(
-                (file, "certificate-authority"),
+                file,
+                "certificate-authority",
                 &cluster.certificate_authority,
                 &cluster.certificate_authority_data,
             )?,
@@ -240,16 +250,15 @@ impl Files {
         let (file, user) = self.require("user", |it| &it.users, &names.user)?;
         let path = &user.client_certificate;
         let data = &user.client_certificate_data;
-        context.certificate = source((file, "client-certificate"), path, data)?;
-        context.key = source(
-            (file, "client-key"),
-            &user.client_key,
-            &user.client_key_data,
-        )?;
+        context.certificate = source(file, "client-certificate", path, data)?;
+        context.key = source(file, "client-key", &user.client_key, &user.client_key_data)?;
         let inline = |token: &String| Source::Inline(FLAG, file.to_owned(), token.clone().into());
-        context.token = source((file, "tokenFile"), &user.token_file, &None)?
+        context.token = source(file, "tokenFile", &user.token_file, &None)?
             .or_else(|| user.token.as_ref().filter(|it| !it.is_empty()).map(inline));
-        context.plugin = user.exec.clone().map(|it| (file.to_owned(), it));
+        context.plugin = user.exec.clone().map(|plugin| ExecLogin {
+            file: file.to_owned(),
+            plugin,
+        });
         context.plugin_config = cluster
             .extension("client.authentication.k8s.io/exec")
             .cloned();
@@ -272,7 +281,8 @@ impl Files {
 type List<T> = fn(&Kubeconfig) -> &Option<Vec<Named<T>>>;
 
 fn source(
-    (file, key): (&Path, &'static str),
+    file: &Path,
+    key: &'static str,
     path: &Option<String>,
     data: &Option<String>,
 ) -> Result<Option<Source>, AdminClientError> {

@@ -38,27 +38,27 @@ fn render(status: &Status) -> String {
     } else {
         "not overloaded"
     };
-    let endpoints = status.endpoints.iter().map(|it| {
+    let endpoints = status.endpoints.iter().map(|endpoint| {
         [
-            it.endpoint.clone(),
-            it.subset.clone().unwrap_or_else(|| "-".to_owned()),
-            it.limit.to_string(),
-            it.in_use.to_string(),
-            format!("{}%", it.slow_percent),
+            endpoint.endpoint.clone(),
+            endpoint.subset.clone().unwrap_or_else(|| "-".to_owned()),
+            endpoint.limit.to_string(),
+            endpoint.in_use.to_string(),
+            format!("{}%", endpoint.slow_percent),
         ]
     });
-    let lanes = status.lanes.iter().map(|it| {
+    let lanes = status.lanes.iter().map(|lane| {
         [
-            it.lane.clone(),
-            it.running.to_string(),
-            it.waiting.to_string(),
-            it.admitted.to_string(),
-            it.rejected.to_string(),
+            lane.lane.clone(),
+            lane.running.to_string(),
+            lane.waiting.to_string(),
+            lane.admitted.to_string(),
+            lane.rejected.to_string(),
         ]
     });
-    let clients = status.clients.iter().map(|it| {
-        let name = it.client.clone();
-        [name, it.seats.to_string(), it.waiting.to_string()]
+    let clients = status.clients.iter().map(|client| {
+        let name = client.client.clone();
+        [name, client.seats.to_string(), client.waiting.to_string()]
     });
     let mut parts = vec![
         format!("cluster {}: {state}\n", status.cluster),

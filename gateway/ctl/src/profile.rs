@@ -42,15 +42,18 @@ fn lines(lines: &[String]) -> String {
     lines.iter().map(|line| printable(line) + "\n").collect()
 }
 
-pub fn client(detail: &ClientDetail, limit: usize) -> String {
-    let it = &detail.summary;
-    let usual = match it.baseline.as_ref().map(|it| it.basis) {
+/// The lines above the tables of a client's profile.
+fn client_summary(detail: &ClientDetail) -> String {
+    let summary = &detail.summary;
+    let usual = match summary.baseline.as_ref().map(|baseline| baseline.basis) {
         None => "no baseline yet".to_owned(),
-        Some(Basis::HourOfWeek) => format!("baseline {}/s for this hour of the week", baseline(it)),
-        Some(_) => format!("baseline {}/s over the last hour", baseline(it)),
+        Some(Basis::HourOfWeek) => {
+            format!("baseline {}/s for this hour of the week", baseline(summary))
+        }
+        Some(_) => format!("baseline {}/s over the last hour", baseline(summary)),
     };
-    let mut head = vec![format!("Client:    {}", it.client)];
-    if let Some(anomaly) = &it.anomaly {
+    let mut head = vec![format!("Client:    {}", summary.client)];
+    if let Some(anomaly) = &summary.anomaly {
         head.push(format!(
             "Anomaly:   {}, since {}",
             anomaly.reason,
@@ -60,37 +63,45 @@ pub fn client(detail: &ClientDetail, limit: usize) -> String {
     head.extend([
         format!(
             "Seen:      {} to {}, from {}",
-            timestamp(it.first_seen),
-            timestamp(it.last_seen),
-            plural(it.sources, "source")
+            timestamp(summary.first_seen),
+            timestamp(summary.last_seen),
+            plural(summary.sources, "source")
         ),
         format!(
             "Load:      {}/s in {} requests/s; {usual}",
-            number(it.load),
-            number(it.rate_per_second)
+            number(summary.load),
+            number(summary.rate_per_second)
         ),
         format!(
             "Requests:  {} (errors: {}, rejected: {}, would be rejected: {}, open watches: {})",
-            it.requests, it.errors, it.rejected, it.would_reject, it.open_watches
+            summary.requests,
+            summary.errors,
+            summary.rejected,
+            summary.would_reject,
+            summary.open_watches
         ),
     ]);
     let delay = |seconds: f64, verb| {
         (seconds > 0.0).then(|| format!("Delay:     its requests {verb} {seconds:.3}s in all"))
     };
-    head.extend(delay(it.delay_seconds, "waited"));
-    head.extend(delay(it.would_delay_seconds, "would wait"));
+    head.extend(delay(summary.delay_seconds, "waited"));
+    head.extend(delay(summary.would_delay_seconds, "would wait"));
     let agents = detail
         .user_agents
         .iter()
         .filter(|it| !it.user_agent.is_empty());
-    head.extend(agents.map(|it| {
+    head.extend(agents.map(|agent| {
         format!(
             "Agent:     {} ({})",
-            it.user_agent,
-            plural(it.requests, "request")
+            agent.user_agent,
+            plural(agent.requests, "request")
         )
     }));
-    let mut text = lines(&head);
+    lines(&head)
+}
+
+pub fn client(detail: &ClientDetail, limit: usize) -> String {
+    let mut text = client_summary(detail);
     if detail.rows.is_empty() {
         text += "\nNo breakdown: the client has made no request since the gateway started, or is not among the heaviest.\n";
     } else {
@@ -198,15 +209,15 @@ fn row(row: &RowDetail) -> [String; 12] {
         (group, Some((resource, subresource))) => format!("{resource}.{group}/{subresource}"),
     };
     // The shapes that most of its lists have.
-    let shapes = row.lists.iter().flat_map(|it| {
+    let shapes = row.lists.iter().flat_map(|lists| {
         let all = [
-            ("unpaged", it.unpaged),
-            ("clusterWide", it.cluster_wide),
-            ("noSelector", it.no_selector),
-            ("readThrough", it.read_through),
+            ("unpaged", lists.unpaged),
+            ("clusterWide", lists.cluster_wide),
+            ("noSelector", lists.no_selector),
+            ("readThrough", lists.read_through),
         ];
         all.into_iter()
-            .filter(|(_, count)| count * 2 >= it.total)
+            .filter(|(_, count)| count * 2 >= lists.total)
             .map(|(name, _)| name)
     });
     let [_, _, p99] = row.latency_seconds;
@@ -313,12 +324,12 @@ pub fn report(
         notes.extend([String::new(), "Anomalies, heaviest first:".to_owned()]);
     }
     let anomalies = traffic.anomalies.iter().take(ANOMALIES_SHOWN);
-    notes.extend(anomalies.map(|it| {
+    notes.extend(anomalies.map(|entry| {
         format!(
             "  {}  {} {}",
-            timestamp(it.anomaly.since),
-            it.client,
-            it.anomaly.reason
+            timestamp(entry.anomaly.since),
+            entry.client,
+            entry.anomaly.reason
         )
     }));
     format!(

@@ -58,9 +58,17 @@ pub async fn run(args: TopArgs) -> Result<(), Box<dyn Error>> {
         return Ok(print(&screen(&admin, limit, None, None).await?)?);
     }
     let terminal = console::Term::stdout();
-    let width = || Some(usize::from(terminal.size().1));
+    let width = || {
+        let (_, columns) = terminal.size();
+        Some(usize::from(columns))
+    };
     // Unless a number was given, the objects stay on the screen.
-    let height = || args.limit.is_none().then(|| usize::from(terminal.size().0));
+    let height = || {
+        args.limit.is_none().then(|| {
+            let (rows, _) = terminal.size();
+            usize::from(rows)
+        })
+    };
     let next = async || screen(&admin, limit, width(), height()).await;
     let first = next().await?;
     tokio::select! {

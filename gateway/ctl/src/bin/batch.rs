@@ -60,6 +60,12 @@ impl Key {
         }
     }
 
+    /// The key of an object with this [`Key::group_kind`].
+    pub(super) fn of_kind(group_kind: (&str, &str), namespace: &str, name: &str) -> Self {
+        let (group, kind) = group_kind;
+        Key::new(group, kind, namespace, name)
+    }
+
     /// Whether `name` is its kind or its `resource`, in any case, with or without `.GROUP`.
     pub(super) fn has_kind(&self, name: &str, resource: &str) -> bool {
         let (kind, group) = name.split_once('.').unwrap_or((name, &self.group));
@@ -76,14 +82,12 @@ impl Key {
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.kind)?;
-        let mut parts = [&self.namespace, &self.name].into_iter();
-        parts.try_for_each(|it| {
-            if it.is_empty() {
-                Ok(())
-            } else {
-                write!(f, "/{it}")
+        for part in [&self.namespace, &self.name] {
+            if !part.is_empty() {
+                write!(f, "/{part}")?;
             }
-        })
+        }
+        Ok(())
     }
 }
 

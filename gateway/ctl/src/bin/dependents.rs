@@ -14,7 +14,7 @@ use super::owners;
 use super::plan::Plan;
 use super::prepare::Skip;
 use super::report::{Failure, Item, Report, RestoreOutcome};
-use super::terminating::{Found, Terminating};
+use super::terminating::{Found, Terminating, TerminatingObject};
 
 pub(super) struct Dependents {
     saved_owners: HashMap<Key, Vec<Key>>,
@@ -47,7 +47,7 @@ impl Dependents {
             .map(|step| &step.entry.key)
             .collect();
         let has_workload = starts_workload(plan, report);
-        for (key, (plural, live)) in &found.objects {
+        for (key, TerminatingObject { plural, live }) in &found.objects {
             let is_cause = |owner: &Key| {
                 if pending.contains_key(key) {
                     // A workload may be its operator, which is a stop of its own. Otherwise the flag
@@ -93,7 +93,7 @@ impl Dependents {
                 return Some(next);
             }
             let mut owners = match objects.get(&next) {
-                Some((_, live)) => owner_keys(&next, live),
+                Some(object) => owner_keys(&next, &object.live),
                 None => self.saved_owners.get(&next).cloned().unwrap_or_default(),
             };
             owners.retain(|owner| seen.insert(owner.clone()));

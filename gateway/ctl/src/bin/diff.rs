@@ -56,7 +56,8 @@ pub(super) async fn run(fleet: &Fleet, args: &Selection) -> Result<Diff, BinErro
     }
     let plan = Plan::new(entries, only, &Choices::default());
     let steps = plan.steps().filter(|it| it.skip != Some(Skip::Derived));
-    let steps = steps.filter(|it| only.is_empty() || only.iter().any(|by| by.includes(&it.entry)));
+    let steps =
+        steps.filter(|step| only.is_empty() || only.iter().any(|by| by.includes(&step.entry)));
     let session = &session;
     let plan = &plan;
     let compared =
@@ -87,7 +88,8 @@ async fn state(session: &Session<'_>, plan: &Plan, Step { entry, .. }: &Step) ->
 impl Diff {
     pub(super) fn differences(&self) -> usize {
         let all = self.0.iter();
-        all.filter(|it| !matches!(it.1, State::Same)).count()
+        all.filter(|(_, state)| !matches!(state, State::Same))
+            .count()
     }
 
     pub(super) fn json(&self) -> Value {

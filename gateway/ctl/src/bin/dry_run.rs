@@ -14,8 +14,15 @@ use super::step::Run;
 
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
 
-/// Whether the user has a verb, by verb and collection.
-pub(super) type Permissions = RefCell<HashMap<(&'static str, String), bool>>;
+/// A verb on the collection at a path.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct Access {
+    verb: &'static str,
+    collection: String,
+}
+
+/// Whether the user has each access that was reviewed.
+pub(super) type Permissions = RefCell<HashMap<Access, bool>>;
 
 impl Run<'_> {
     /// Whether a need of one of these kinds is restored by this run.
@@ -49,8 +56,11 @@ impl Run<'_> {
     }
 
     async fn check_permission(&self, verb: &'static str, entry: &Entry) -> Result<(), Failure> {
-        let place = (verb, entry.collection().to_string());
-        let known = self.permissions.borrow().get(&place).copied();
+        let access = Access {
+            verb,
+            collection: entry.collection().to_string(),
+        };
+        let known = self.permissions.borrow().get(&access).copied();
         let is_allowed = match known {
             Some(is_allowed) => is_allowed,
             None => {
@@ -67,7 +77,7 @@ impl Run<'_> {
                 review.pointer("/status/allowed") == Some(&Value::Bool(true))
             }
         };
-        self.permissions.borrow_mut().insert(place, is_allowed);
+        self.permissions.borrow_mut().insert(access, is_allowed);
         is_allowed.then_some(()).ok_or(Failure::Forbidden(verb))
     }
 }

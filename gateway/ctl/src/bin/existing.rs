@@ -93,7 +93,7 @@ impl Run<'_> {
             state.is_survivor = true;
             state.awaits_owners = owners.is_pending;
             let uids = owners.uids.iter();
-            let uids = uids.map(|(old, new)| (old.clone(), new.as_str()));
+            let uids = uids.map(|uid| (uid.old.clone(), uid.new.as_str()));
             if let Some(patch) = adoption(live, &uids.collect()) {
                 self.session.patch_other(entry.path(), &patch).await?;
                 state.notes.push(Note::Adopted);
@@ -126,12 +126,13 @@ impl Run<'_> {
         let fields = Some(fields.join(", ")).filter(|it| !it.is_empty())?;
         // A controller can derive anything again, except data.
         let has_data = matches!(key.group_kind(), SECRET | CLAIM | ("", "ConfigMap"));
-        Some(
-            match is_controlled(live) && (has_same_contents || !has_data) {
-                true => Note::Regenerated(fields),
-                false if has_same_contents => Note::LacksMetadata(fields),
-                false => Note::Differs(fields),
-            },
-        )
+        let note = if is_controlled(live) && (has_same_contents || !has_data) {
+            Note::Regenerated(fields)
+        } else if has_same_contents {
+            Note::LacksMetadata(fields)
+        } else {
+            Note::Differs(fields)
+        };
+        Some(note)
     }
 }

@@ -27,8 +27,12 @@ use super::session::Session;
 /// A record has at most 1 MiB, and manifests compress about twentyfold.
 const RELEASE_BYTES_MAX: u64 = 128 << 20;
 
-/// A namespace and a name.
-pub(super) type Release = (String, String);
+/// Names a Helm release.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Release {
+    namespace: String,
+    name: String,
+}
 
 /// The release of a record that has this status.
 fn release(object: &Value, status: &str) -> Option<Release> {
@@ -36,7 +40,10 @@ fn release(object: &Value, status: &str) -> Option<Release> {
         && text(object, "/metadata/labels/owner") == "helm"
         && text(object, "/metadata/labels/status") == status;
     let owned = |pointer| text(object, pointer).to_owned();
-    is_record.then(|| (owned("/metadata/namespace"), owned("/metadata/labels/name")))
+    is_record.then(|| Release {
+        namespace: owned("/metadata/namespace"),
+        name: owned("/metadata/labels/name"),
+    })
 }
 
 pub(super) fn deployed(object: &Value) -> Option<Release> {
@@ -52,7 +59,10 @@ pub(super) fn installer(object: &Value) -> Option<Release> {
         );
         is_subdomain(value).then(|| value.to_owned())
     };
-    Some((annotation("namespace")?, annotation("name")?))
+    Some(Release {
+        namespace: annotation("namespace")?,
+        name: annotation("name")?,
+    })
 }
 
 /// Adds a note to one object of each release that Helm takes as uninstalled, or as uninstalling.
@@ -62,7 +72,7 @@ pub(super) async fn note_uninstalled(session: &Session<'_>, plan: &Plan, report:
             continue;
         };
         if let Some((revision, status)) = Box::pin(uninstalled_revision(session, release)).await {
-            let (namespace, name) = release.clone();
+            let Release { namespace, name } = release.clone();
             let note = Note::Uninstalled {
                 namespace,
                 name,
@@ -79,7 +89,7 @@ pub(super) async fn note_uninstalled(session: &Session<'_>, plan: &Plan, report:
 /// The newest revision of a release in the cluster and its status, if an uninstallation set that.
 async fn uninstalled_revision(
     session: &Session<'_>,
-    (namespace, name): &Release,
+    Release { namespace, name }: &Release,
 ) -> Option<(u64, String)> {
     let mut records = Vec::new();
     for storage in ["secrets", "configmaps"] {

@@ -15,11 +15,18 @@ use super::rollout::ordinals;
 /// Generations of owners. Real chains have two or three, and a cycle must end.
 const DEPTH_MAX: usize = 8;
 
+/// A claim's namespace and its name without the ordinal, as a StatefulSet names its claims.
+#[derive(PartialEq, Eq, Hash)]
+struct ClaimStem<'a> {
+    namespace: &'a str,
+    stem: &'a str,
+}
+
 /// The objects of the batches.
 pub(super) struct Known<'a> {
     keys: &'a HashSet<Key>,
-    /// Claims by namespace and name without an ordinal, as a StatefulSet names them.
-    numbered: HashMap<(&'a str, &'a str), Vec<&'a Key>>,
+    /// The claims whose names end in an ordinal.
+    numbered: HashMap<ClaimStem<'a>, Vec<&'a Key>>,
 }
 
 impl<'a> Known<'a> {
@@ -29,8 +36,11 @@ impl<'a> Known<'a> {
             if let Some((stem, ordinal)) = key.name.rsplit_once('-')
                 && ordinal.parse::<u32>().is_ok()
             {
-                let place = (key.namespace.as_str(), stem);
-                numbered.entry(place).or_default().push(key);
+                let namespace = key.namespace.as_str();
+                numbered
+                    .entry(ClaimStem { namespace, stem })
+                    .or_default()
+                    .push(key);
             }
         }
         Known { keys, numbered }
@@ -38,7 +48,7 @@ impl<'a> Known<'a> {
 
     /// Those that the object itself refers to, and a StatefulSet's claims even if they are not known.
     pub(super) fn needed_by(&self, Entry { key, record }: &Entry, object: &Value) -> Vec<Key> {
-        let of = |(group, kind), namespace, name: &str| Key::new(group, kind, namespace, name);
+        let of = Key::of_kind;
         let namespace = key.namespace.as_str();
         let mut needs = vec![
             of(NAMESPACE, "", namespace),
@@ -70,7 +80,10 @@ impl<'a> Known<'a> {
         if key.group_kind() == STATEFUL_SET || super::plan::is_custom(&key.group) {
             for template in items(object, "/spec/volumeClaimTemplates") {
                 let stem = format!("{}-{}", text(template, "/metadata/name"), key.name);
-                let claims = self.numbered.get(&(namespace, stem.as_str()));
+                let claims = self.numbered.get(&ClaimStem {
+                    namespace,
+                    stem: &stem,
+                });
                 needs.extend(claims.into_iter().flatten().map(|it| (*it).clone()));
                 if key.group_kind() == STATEFUL_SET {
                     let names = ordinals(object).map(|it| format!("{stem}-{it}"));

@@ -33,13 +33,18 @@ fn group_version(api_version: &str) -> (&str, &str) {
     api_version.split_once('/').unwrap_or(("", api_version))
 }
 
+/// The UID of an owner in the saved reference, and that of the object that has its name now.
+pub(super) struct RenewedUid {
+    pub(super) old: String,
+    pub(super) new: String,
+}
+
 /// The owners of one object.
 #[derive(Default)]
 pub(super) struct Owners {
     /// To those that exist.
     pub(super) references: Vec<Value>,
-    /// Their old and new UIDs.
-    pub(super) uids: Vec<(String, String)>,
+    pub(super) uids: Vec<RenewedUid>,
     pub(super) gone: Vec<Note>,
     /// Whether one comes later in the plan.
     pub(super) is_pending: bool,
@@ -78,7 +83,10 @@ impl Run<'_> {
             let mut renewed = reference.clone();
             set(&mut renewed, "", "uid", uid.as_str());
             owners.references.push(renewed);
-            owners.uids.push((text(reference, "/uid").to_owned(), uid));
+            owners.uids.push(RenewedUid {
+                old: text(reference, "/uid").to_owned(),
+                new: uid,
+            });
         }
         Ok(owners)
     }

@@ -79,9 +79,9 @@ impl Selector {
 
     /// Whether it names the entry, its namespace or its CRD.
     pub(super) fn includes(&self, entry: &Entry) -> bool {
-        let namespace = Key::new(NAMESPACE.0, NAMESPACE.1, "", &entry.key.namespace);
+        let namespace = Key::of_kind(NAMESPACE, "", &entry.key.namespace);
         let crd = format!("{}.{}", entry.record.resource, entry.key.group);
-        let crd = Key::new(CRD.0, CRD.1, "", &crd);
+        let crd = Key::of_kind(CRD, "", &crd);
         self.matches(entry)
             || self.names(&namespace, "namespaces")
             || self.names(&crd, "customresourcedefinitions")
@@ -235,7 +235,7 @@ impl Plan {
 fn own_endpoints(service: &Entry) -> Option<Key> {
     let key = &service.key;
     (key.group_kind() == SERVICE && service.object()?.pointer("/spec/selector").is_none())
-        .then(|| Key::new(ENDPOINTS.0, ENDPOINTS.1, &key.namespace, &key.name))
+        .then(|| Key::of_kind(ENDPOINTS, &key.namespace, &key.name))
 }
 
 /// They may still have the controller's marks from when the Service had a selector.

@@ -5,6 +5,7 @@ use sluice_bin::status::{has_condition, looks_finished};
 use sluice_kube::fields::{items, text};
 
 use super::batch::Key;
+use super::owners::RenewedUid;
 use super::plan::{CLAIM, REVISION, SECRET, VOLUME, is_custom};
 use super::report::Note;
 
@@ -91,6 +92,7 @@ pub(super) fn is_controlled(object: &Value) -> bool {
     references.any(|it| it.get("controller") == Some(&Value::Bool(true)))
 }
 
+/// Whether the object has a `deletionTimestamp`, even one that is null or empty.
 pub(super) fn is_terminating(object: &Value) -> bool {
     object.pointer("/metadata/deletionTimestamp").is_some()
 }
@@ -181,7 +183,7 @@ pub(super) fn status(saved: &Value, live: &Value) -> Option<Value> {
 
 /// The saved field managers, with the owners' new UIDs. Without them, the next server-side apply
 /// would conflict with the restore, and could not remove a field.
-pub(super) fn managed_fields(saved: &Value, new_uids: &[(String, String)]) -> Value {
+pub(super) fn managed_fields(saved: &Value, new_uids: &[RenewedUid]) -> Value {
     let mut managers = items(saved, "/metadata/managedFields").to_vec();
     for manager in &mut managers {
         let references = manager.pointer_mut("/fieldsV1/f:metadata/f:ownerReferences");
@@ -189,7 +191,7 @@ pub(super) fn managed_fields(saved: &Value, new_uids: &[(String, String)]) -> Va
             continue;
         };
         let field = |uid| format!("k:{}", json!({ "uid": uid }));
-        for (old, new) in new_uids {
+        for RenewedUid { old, new } in new_uids {
             if let Some(fields) = references.remove(&field(old)) {
                 references.insert(field(new), fields);
             }

@@ -215,8 +215,8 @@ impl Failure {
     /// Whether waiting may end it.
     pub(super) fn is_temporary(&self) -> bool {
         match self.cause() {
-            Failure::Api(error) => error.status().is_some_and(|it| {
-                it.is_server_error() || it == http::StatusCode::TOO_MANY_REQUESTS
+            Failure::Api(error) => error.status().is_some_and(|status| {
+                status.is_server_error() || status == http::StatusCode::TOO_MANY_REQUESTS
             }),
             cause => matches!(
                 cause,

@@ -188,13 +188,13 @@ async fn wait_for_retry(session: &Session<'_>, report: &Report) -> bool {
             .iter()
             .filter_map(|(key, it)| Some((key, it.failure()?)))
     };
-    if let Some((key, failure)) = failures().find(|it| it.1.is_temporary()) {
+    if let Some((key, failure)) = failures().find(|(_, failure)| failure.is_temporary()) {
         return session.wait(&format!("{key}: {failure}")).await;
     }
     // A rejection can be for lack of something that was just restored, or that a cache lacks.
     let has_written = report.items.values().any(Item::is_written);
     let is_rejected = |it: &Failure| matches!(it.cause(), Failure::Api(_) | Failure::Vanished);
-    match failures().find(|it| has_written && is_rejected(it.1)) {
+    match failures().find(|(_, failure)| has_written && is_rejected(failure)) {
         Some((key, failure)) => session.pause(key, failure).await,
         None => false,
     }

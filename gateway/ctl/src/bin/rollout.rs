@@ -54,7 +54,7 @@ pub(super) fn held_revision(key: &Key, object: &Value) -> Option<Key> {
         && number(object, PARTITION) > 0
         && is_partly_updated(object);
     let name = text(object, "/status/currentRevision");
-    is_held.then(|| Key::new(REVISION.0, REVISION.1, &key.namespace, name))
+    is_held.then(|| Key::of_kind(REVISION, &key.namespace, name))
 }
 
 /// The pod template in a ControllerRevision.

@@ -50,11 +50,12 @@ pub(super) fn lost_addresses(key: &Key, saved: &Value, live: Option<&Value>) -> 
     let wishes = live.unwrap_or(saved);
     let annotations = wishes.pointer("/metadata/annotations");
     let annotations = annotations.and_then(Value::as_object).into_iter().flatten();
-    let annotations = annotations.filter_map(|it| it.1.as_str());
+    let annotations = annotations.filter_map(|(_, value)| value.as_str());
     let mut kept: Vec<&str> = annotations.flat_map(|it| it.split(',')).collect();
     kept.push(text(wishes, "/spec/loadBalancerIP"));
     kept.extend(live.into_iter().flat_map(external_addresses));
-    let lost = external_addresses(saved).filter(|it| kept.iter().all(|kept| kept.trim() != *it));
+    let lost =
+        external_addresses(saved).filter(|address| kept.iter().all(|kept| kept.trim() != *address));
     let lost = Some(Vec::from_iter(lost).join(", ")).filter(|it| !it.is_empty())?;
     match key.group_kind() {
         SERVICE => Some(Note::AddressLost(lost)),

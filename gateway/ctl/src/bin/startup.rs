@@ -37,7 +37,8 @@ pub(super) async fn note_missing(session: &Session<'_>, plan: &Plan, report: &mu
         for reference in &step.references {
             if is_back && reference.is_required && !plan.keys.contains(&reference.key) {
                 let new = || (reference.path(), Vec::new());
-                users.entry(&reference.key).or_insert_with(new).1.push(key);
+                let (_, keys) = users.entry(&reference.key).or_insert_with(new);
+                keys.push(key);
             }
         }
     }

@@ -12,7 +12,7 @@ use sluice_kube::fields::{items, text};
 
 use super::batch::Entry;
 use super::dry_run::Permissions;
-use super::owners::Lookups;
+use super::owners::{Lookups, RenewedUid};
 use super::plan::{CLAIM, CRD, NAMESPACE, Plan, REPLICA_SET, SERVICE, Step, VOLUME, is_custom};
 use super::prepare::{self, Skip, is_terminating, set};
 use super::report::{Failure, Item, Note, Report, RestoreOutcome};
@@ -170,9 +170,9 @@ impl Run<'_> {
         for need in &step.needs {
             // Unless it is paused, a Deployment can make a ReplicaSet itself.
             let is_optional = need.group_kind() == REPLICA_SET && !rollout::is_paused(saved);
-            let is_missing = self.report.items.get(need).is_some_and(|it| {
+            let is_missing = self.report.items.get(need).is_some_and(|item| {
                 matches!(
-                    (it.failure(), &it.uid),
+                    (item.failure(), &item.uid),
                     (Some(_), None) | (Some(Failure::NotEstablished), _)
                 )
             });
@@ -228,7 +228,7 @@ impl Run<'_> {
         match key.group_kind() {
             VOLUME => self.prepare_volume(&mut object, notes),
             CLAIM => {
-                self.prepare_claim((key, uid(saved)), &mut object, notes)
+                self.prepare_claim(key, uid(saved), &mut object, notes)
                     .await?
             }
             _ => self.prepare_rollout(step, &mut object, notes).await?,
@@ -365,7 +365,7 @@ impl Run<'_> {
         entry: &Entry,
         saved: &Value,
         live: &Value,
-        new_uids: &[(String, String)],
+        new_uids: &[RenewedUid],
     ) -> Result<(), Error> {
         let managers = prepare::managed_fields(saved, new_uids);
         let patch = json!({"metadata": {"uid": uid(live), "managedFields": managers}});

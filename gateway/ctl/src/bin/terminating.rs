@@ -27,8 +27,14 @@ use super::step::{CONCURRENCY, uid};
 /// An uninstall often deletes the custom resources first, and the operator once that hangs.
 const LOOKBACK: SignedDuration = SignedDuration::from_mins(10);
 
-/// The plural and the metadata of each object that is being deleted.
-pub(super) type Terminating = BTreeMap<Key, (String, Value)>;
+/// An object that is being deleted.
+pub(super) struct TerminatingObject {
+    pub(super) plural: String,
+    /// The object with only its metadata.
+    pub(super) live: Value,
+}
+
+pub(super) type Terminating = BTreeMap<Key, TerminatingObject>;
 
 #[derive(Default)]
 pub(super) struct Found {
@@ -102,7 +108,7 @@ impl FinalizerSearch {
     pub(super) fn pending(&self, objects: &Terminating) -> Pending {
         let related = self.related_uids(objects);
         let mut pending = BTreeMap::new();
-        for (key, (plural, live)) in objects {
+        for (key, TerminatingObject { plural, live }) in objects {
             let deleted = text(live, "/metadata/deletionTimestamp").parse::<Timestamp>();
             let is_old = deleted.is_ok_and(|time| Some(time) < self.since);
             let Some(command) = removal_command(key, plural, live) else {
@@ -123,7 +129,7 @@ impl FinalizerSearch {
         let mut related: HashSet<&str> = self.saved_uids.iter().map(String::as_str).collect();
         loop {
             let before = related.len();
-            for (_, live) in objects.values() {
+            for TerminatingObject { live, .. } in objects.values() {
                 let mut owners = items(live, "/metadata/ownerReferences").iter();
                 if owners.any(|owner| related.contains(text(owner, "/uid"))) {
                     related.insert(uid(live));
@@ -158,7 +164,10 @@ async fn read_group(session: &Session<'_>, group: &ApiGroup, namespace: &str) ->
                 let namespace = text(&live, "/metadata/namespace");
                 let name = text(&live, "/metadata/name");
                 let key = Key::new(&group.name, &resource.kind, namespace, name);
-                found.objects.insert(key, (resource.name.clone(), live));
+                let plural = resource.name.clone();
+                found
+                    .objects
+                    .insert(key, TerminatingObject { plural, live });
             }
         }
         results.insert(api.to_string(), resources.map(drop));

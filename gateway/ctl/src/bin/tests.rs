@@ -9,7 +9,7 @@ use super::kinds::{self, Choice, Choices, KindArgs};
 use super::plan::{Plan, Selector};
 use super::prepare::{self, Skip};
 use super::report::{Failure, Item, Note, Report, RestoreOutcome};
-use super::terminating::{FinalizerSearch, Found, Terminating};
+use super::terminating::{FinalizerSearch, Found, Terminating, TerminatingObject};
 use super::{BinError, controllers, finalizers, service};
 
 /// `path` is `GROUP/KIND/NAMESPACE/NAME`, and each owner `API-VERSION KIND NAME`.
@@ -478,7 +478,10 @@ fn recent_finalizers_stop_a_restore_and_only_related_ones_get_a_command() {
         }});
         objects.insert(
             Key::new("a.io", "Set", "n", name),
-            ("sets".to_owned(), live),
+            TerminatingObject {
+                plural: "sets".to_owned(),
+                live,
+            },
         );
     }
     let related = [("grandchild", true), ("saved", true)];
@@ -539,9 +542,10 @@ fn stopped_by(lines: &[Value], report: &Report, despite_finalizers: bool) -> Vec
             pending.insert(entry.key.clone(), Failure::Finalizing(String::new()));
         }
         let live = entry.object().unwrap();
+        let plural = entry.record.resource;
         found
             .objects
-            .insert(entry.key, (entry.record.resource, live));
+            .insert(entry.key, TerminatingObject { plural, live });
     }
     found
         .unread

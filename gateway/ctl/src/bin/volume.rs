@@ -24,7 +24,7 @@ fn claim_of(volume: &Value) -> Key {
     let field = |pointer| text(volume, pointer);
     let namespace = field("/spec/claimRef/namespace");
     let name = field("/spec/claimRef/name");
-    Key::new(CLAIM.0, CLAIM.1, namespace, name)
+    Key::of_kind(CLAIM, namespace, name)
 }
 
 fn is_retained(volume: &Value) -> bool {
@@ -115,17 +115,15 @@ impl Run<'_> {
     /// Reserves the claim's volume for it. `uid` is the deleted claim's.
     pub(super) async fn prepare_claim(
         &self,
-        (key, uid): (&Key, &str),
+        key: &Key,
+        uid: &str,
         claim: &mut Value,
         notes: &mut Vec<Note>,
     ) -> Result<(), Failure> {
         // With this annotation, the controller would declare the claim lost instead of binding it.
         remove(claim, ANNOTATIONS, &["pv.kubernetes.io/bind-completed"]);
         let name = text(claim, "/spec/volumeName").to_owned();
-        let planned = self
-            .report
-            .items
-            .get(&Key::new(VOLUME.0, VOLUME.1, "", &name));
+        let planned = self.report.items.get(&Key::of_kind(VOLUME, "", &name));
         let is_restored = planned.is_some_and(|it| matches!(it.outcome, RestoreOutcome::Restored));
         if name.is_empty()
             || (self.report.is_dry_run && is_restored)

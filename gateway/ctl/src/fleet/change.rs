@@ -232,10 +232,11 @@ fn warnings(responses: &[Part<'_>]) -> Vec<String> {
     // Most clients use only one replica.
     let is_known = column(responses, "unknownClient").len() < responses.len();
     let mut texts = Vec::new();
-    for &(replica, response) in responses {
+    for part in responses {
+        let response = part.value;
         let own = list(response, "warnings").iter().filter_map(Value::as_str);
         let own = own.filter(|warning| !is_known || *warning != text(response, "unknownClient"));
-        texts.extend(own.map(|warning| (replica, warning)));
+        texts.extend(own.map(|warning| (part.replica, warning)));
     }
     distinct(&texts, responses.len())
 }
@@ -248,7 +249,7 @@ fn status(
 ) -> Value {
     let messages = responses
         .iter()
-        .map(|&(name, body)| (name, text(body, "message")));
+        .map(|part| (part.replica, text(part.value, "message")));
     let done = distinct(&messages.collect::<Vec<_>>(), responses.len()).join("; ");
     let missed = |sent: &ReplicaOutcome| Some(format!("\n  {}: {}", sent.replica, sent.error()?));
     let missed: Vec<String> = outcomes.iter().filter_map(missed).collect();
@@ -270,7 +271,7 @@ fn status(
             put(
                 &mut status,
                 flag,
-                values.iter().all(|&(_, value)| *value == true),
+                values.iter().all(|part| *part.value == true),
             );
         }
     }

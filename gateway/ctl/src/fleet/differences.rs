@@ -72,12 +72,14 @@ fn compared(route: &str) -> &'static [Compared] {
 pub(super) fn find(route: &str, responses: &[Part<'_>]) -> Vec<String> {
     let mut sentences = Vec::new();
     for &(label, field, keys) in compared(route) {
-        let rows = responses.iter().map(|it| (it.0, rows(it.1, field, keys)));
+        let rows = responses
+            .iter()
+            .map(|part| (part.replica, rows(part.value, field, keys)));
         let rows: Vec<(&str, Vec<String>)> = rows.collect();
-        for row in rows.iter().flat_map(|it| &it.1) {
+        for row in rows.iter().flat_map(|(_, own)| own) {
             let names = |has_row: bool| {
-                let replicas = rows.iter().filter(|it| it.1.contains(row) == has_row);
-                Vec::from_iter(replicas.map(|it| it.0)).join(", ")
+                let replicas = rows.iter().filter(|(_, own)| own.contains(row) == has_row);
+                Vec::from_iter(replicas.map(|(replica, _)| *replica)).join(", ")
             };
             let with = names(true);
             let without = names(false);

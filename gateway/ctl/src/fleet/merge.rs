@@ -8,7 +8,17 @@ use std::collections::{BTreeSet, HashMap};
 use serde_json::{Map, Value};
 
 /// A value, with the name of the replica that reported it.
-pub(super) type Part<'a> = (&'a str, &'a Value);
+#[derive(Clone, Copy)]
+pub(super) struct Part<'a> {
+    pub(super) replica: &'a str,
+    pub(super) value: &'a Value,
+}
+
+impl<'a> Part<'a> {
+    pub(super) fn new(replica: &'a str, value: &'a Value) -> Self {
+        Part { replica, value }
+    }
+}
 
 /// Field names, separated by spaces, with their rule.
 pub(super) type Fields = &'static [(&'static str, Rule)];
@@ -66,7 +76,7 @@ pub(super) enum Order {
 
 impl Rule {
     pub(super) fn apply(self, parts: &[Part<'_>]) -> Value {
-        let values = || parts.iter().map(|it| it.1);
+        let values = || parts.iter().map(|it| it.value);
         let by_size = |a: &&Value, b: &&Value| number(a).total_cmp(&number(b));
         let chosen = match self {
             Rule::Sum => return sum(parts),
@@ -86,40 +96,42 @@ impl Rule {
 }
 
 fn sum(parts: &[Part<'_>]) -> Value {
-    let integers = parts.iter().map(|it| it.1.as_u64());
+    let integers = parts.iter().map(|it| it.value.as_u64());
     match integers.collect::<Option<Vec<_>>>() {
         Some(all) => all.into_iter().fold(0, u64::saturating_add).into(),
         // Rates have three decimals, and their sum should show no rounding noise.
         None => {
-            let sum: f64 = parts.iter().map(|it| number(it.1)).sum();
+            let sum: f64 = parts.iter().map(|it| number(it.value)).sum();
             ((sum * 1000.0).round() / 1000.0).into()
         }
     }
 }
 
 fn highest_elements(parts: &[Part<'_>]) -> Value {
-    let length = parts.iter().map(|it| elements(it.1).len()).max();
+    let length = parts.iter().map(|it| elements(it.value).len()).max();
     let highest = |index: usize| {
-        let column = parts.iter().filter_map(|it| Some((it.0, it.1.get(index)?)));
+        let column = parts
+            .iter()
+            .filter_map(|part| Some(Part::new(part.replica, part.value.get(index)?)));
         Rule::Max.apply(&column.collect::<Vec<_>>())
     };
     (0..length.unwrap_or(0)).map(highest).collect()
 }
 
 pub(super) fn object(fields: Fields, parts: &[Part<'_>]) -> Value {
-    let objects = parts.iter().filter_map(|it| it.1.as_object());
+    let objects = parts.iter().filter_map(|it| it.value.as_object());
     let names: BTreeSet<&String> = objects.flat_map(Map::keys).collect();
     let merge = |name: &String| {
         let mut rules = fields.iter();
-        let rule = rules.find(|it| it.0.split(' ').any(|it| it == name));
+        let rule = rules.find(|(names, _)| names.split(' ').any(|listed| listed == name));
         let mut parts = parts.to_vec();
         if let Some((_, Rule::OfHighest(weight))) = rule {
-            parts.sort_by(|a, b| field(b.1, weight).total_cmp(&field(a.1, weight)));
+            parts.sort_by(|a, b| field(b.value, weight).total_cmp(&field(a.value, weight)));
         }
         let column = column(&parts, name);
         let value = match (rule, column.first()) {
             (_, None) => Value::Null,
-            (None, Some(first)) => first.1.clone(),
+            (None, Some(first)) => first.value.clone(),
             (Some((_, rule)), _) => rule.apply(&column),
         };
         (name.clone(), value)
@@ -131,17 +143,17 @@ impl Rows {
     pub(super) fn merge(&self, parts: &[Part<'_>]) -> Value {
         let mut groups: Vec<Vec<Part<'_>>> = Vec::new();
         let mut positions = HashMap::new();
-        for &(replica, rows) in parts {
+        for part in parts {
             // Equal rows of one replica, such as two grants of one override, stay separate.
             let mut repeats = HashMap::new();
-            for row in elements(rows) {
+            for row in elements(part.value) {
                 let key: Vec<_> = self.key.split(' ').map(|it| row.get(it)).collect();
                 let repeat = repeats.entry(key.clone()).or_insert(0_usize);
                 *repeat += 1;
                 let position = *positions.entry((key, *repeat)).or_insert(groups.len());
                 match groups.get_mut(position) {
-                    Some(group) => group.push((replica, row)),
-                    None => groups.push(vec![(replica, row)]),
+                    Some(group) => group.push(Part::new(part.replica, row)),
+                    None => groups.push(vec![Part::new(part.replica, row)]),
                 }
             }
         }
@@ -168,12 +180,14 @@ impl Rows {
 
 /// One field of each part that has it.
 pub(super) fn column<'a>(parts: &[Part<'a>], name: &str) -> Vec<Part<'a>> {
-    let values = parts.iter().filter_map(|it| Some((it.0, it.1.get(name)?)));
-    values.filter(|it| !it.1.is_null()).collect()
+    let values = parts
+        .iter()
+        .filter_map(|part| Some(Part::new(part.replica, part.value.get(name)?)));
+    values.filter(|it| !it.value.is_null()).collect()
 }
 
 pub(super) fn names(parts: &[Part<'_>]) -> Value {
-    parts.iter().map(|it| it.0).collect()
+    parts.iter().map(|it| it.replica).collect()
 }
 
 pub(super) fn elements(array: &Value) -> &[Value] {

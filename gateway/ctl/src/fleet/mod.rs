@@ -23,6 +23,7 @@ use serde_json::Value;
 
 use super::admin_client::{AdminClient, AdminClientError};
 use super::audit_files::warn;
+use merge::Part;
 use replica::ReplicaOutcome;
 
 pub use change::{ensure_complete, is_fleet_change, print_change};
@@ -132,7 +133,10 @@ pub fn is_fleet_read(path: &str) -> bool {
 
 /// What [`Fleet::read`] makes of these replicas' responses to `path`.
 pub fn merged(path: &str, responses: &[(&str, &Value)]) -> Option<Value> {
-    routes::Route::of(path).merge(responses)
+    let parts = responses
+        .iter()
+        .map(|&(replica, value)| Part { replica, value });
+    routes::Route::of(path).merge(&parts.collect::<Vec<_>>())
 }
 
 /// A sentence for each replica that a response does not cover.

@@ -29,8 +29,10 @@ pub(super) fn merge(parts: &[Part<'_>]) -> Value {
         items.push(json!({"section": Replicas, "text": text, "fix": fix, "needsAttention": true}));
     };
     let with = |flag: &str, value: bool| {
-        let replicas = column(parts, flag).into_iter().filter(|it| *it.1 == value);
-        Vec::from_iter(replicas.map(|it| it.0)).join(", ")
+        let replicas = column(parts, flag)
+            .into_iter()
+            .filter(|it| *it.value == value);
+        Vec::from_iter(replicas.map(|it| it.replica)).join(", ")
     };
     let single = with("singleGateway", true);
     if parts.len() > 1 && !single.is_empty() {
@@ -49,14 +51,16 @@ pub(super) fn merge(parts: &[Part<'_>]) -> Value {
             "check the network between that replica and the apiservers",
         );
     }
-    for (index, (replica, response)) in parts.iter().enumerate() {
-        for store in list(response, "stores") {
+    for (index, part) in parts.iter().enumerate() {
+        let replica = part.replica;
+        for store in list(part.value, "stores") {
             let setting = text(store, "setting");
-            let first = parts.iter().take(index).find_map(|(name, response)| {
-                let mut stores = list(response, "stores").iter();
-                Some((name, stores.find(|it| text(it, "setting") == setting)?))
+            let first = parts.iter().take(index).find_map(|earlier| {
+                let mut stores = list(earlier.value, "stores").iter();
+                let other = stores.find(|other| text(other, "setting") == setting)?;
+                Some((earlier.replica, other))
             });
-            if let Some((name, other)) = first.filter(|it| !is_same_store(store, it.1)) {
+            if let Some((name, other)) = first.filter(|(_, other)| !is_same_store(store, other)) {
                 let theirs = text(other, "address");
                 let own = text(store, "address");
                 add(

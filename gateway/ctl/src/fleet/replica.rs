@@ -96,7 +96,7 @@ impl ReplicaOutcome {
     }
 
     pub(super) fn response(&self) -> Option<Part<'_>> {
-        Some((&self.replica, self.result.as_ref().ok()?))
+        Some(Part::new(&self.replica, self.result.as_ref().ok()?))
     }
 
     pub(super) fn error(&self) -> Option<String> {
@@ -133,10 +133,14 @@ pub(super) fn failure(outcomes: Vec<ReplicaOutcome>) -> AdminClientError {
         .collect();
     let is_refusal = |it: &AdminClientError| matches!(it, AdminClientError::Refused { .. });
     let is_unanimous = errors.first().is_some_and(|(_, first)| {
-        is_refusal(first) && errors.iter().all(|it| describe(&it.1) == describe(first))
+        is_refusal(first)
+            && errors
+                .iter()
+                .all(|(_, error)| describe(error) == describe(first))
     });
     if is_unanimous {
-        return errors.swap_remove(0).1;
+        let (_, error) = errors.swap_remove(0);
+        return error;
     }
     let lines = errors
         .iter()

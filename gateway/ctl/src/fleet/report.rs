@@ -73,8 +73,8 @@ pub(super) fn merge(parts: &[Part<'_>]) -> Value {
 }
 
 fn warnings(parts: &[Part<'_>]) -> Value {
-    let named = parts.iter().flat_map(|(replica, warnings)| {
-        let texts = elements(warnings).iter().filter_map(Value::as_str);
+    let named = parts.iter().flat_map(|&Part { replica, value }| {
+        let texts = elements(value).iter().filter_map(Value::as_str);
         texts.map(move |it| format!("replica {replica}: {it}"))
     });
     named.collect()
@@ -96,7 +96,7 @@ mod tests {
                 "warnings": ["w"],
             })
         };
-        let merged = merge(&[("a", &report(0)), ("b", &report(1))]);
+        let merged = merge(&[Part::new("a", &report(0)), Part::new("b", &report(1))]);
         assert_eq!(
             merged["comparisons"],
             json!({"total": 10, "differences": 1})

@@ -348,7 +348,7 @@ impl Route {
 
 /// One replica's object, which names that replica.
 fn of_replica(part: Option<&Part<'_>>) -> Value {
-    let Some(&(replica, value)) = part else {
+    let Some(&Part { replica, value }) = part else {
         return Value::Null;
     };
     let mut value = value.clone();
@@ -369,7 +369,7 @@ fn metastore(parts: &[Part<'_>]) -> Value {
             "/store/failure",
             "/store/replica/problem",
         ];
-        let mut values = paths.into_iter().filter_map(|it| part.1.pointer(it));
+        let mut values = paths.into_iter().filter_map(|it| part.value.pointer(it));
         values.any(|it| it.is_string() || *it == true)
     };
     of_replica(parts.iter().find(is_unhealthy).or(parts.first()))
@@ -377,13 +377,13 @@ fn metastore(parts: &[Part<'_>]) -> Value {
 
 /// A text that is true of single replicas: the first one, with all replicas that have any.
 fn named(parts: &[Part<'_>]) -> Value {
-    let first = parts.first().and_then(|it| it.1.as_str());
-    let replicas = Vec::from_iter(parts.iter().map(|it| it.0)).join(", ");
+    let first = parts.first().and_then(|it| it.value.as_str());
+    let replicas = Vec::from_iter(parts.iter().map(|it| it.replica)).join(", ");
     first.map(|it| format!("{it} (on {replicas})")).into()
 }
 
 pub(super) fn distinct_texts(parts: &[Part<'_>]) -> Value {
-    let all = parts.iter().flat_map(|(_, texts)| elements(texts));
+    let all = parts.iter().flat_map(|part| elements(part.value));
     let texts = std::collections::BTreeSet::from_iter(all.filter_map(Value::as_str));
     texts.into_iter().collect()
 }
@@ -391,13 +391,13 @@ pub(super) fn distinct_texts(parts: &[Part<'_>]) -> Value {
 fn anomaly(parts: &[Part<'_>]) -> Value {
     // The first reason is kept, and it must state the factor that is kept.
     let mut parts = parts.to_vec();
-    parts.sort_by(|a, b| field(b.1, "factor").total_cmp(&field(a.1, "factor")));
+    parts.sort_by(|a, b| field(b.value, "factor").total_cmp(&field(a.value, "factor")));
     object(ANOMALIES.fields, &parts)
 }
 
 /// A trend of daily peaks cannot be rebuilt from the replicas' trends.
 fn forecast(parts: &[Part<'_>]) -> Value {
-    let peak = |it: &Part<'_>| field(it.1, "peakLoad");
+    let peak = |it: &Part<'_>| field(it.value, "peakLoad");
     let mut forecast = of_replica(parts.iter().max_by(|a, b| peak(a).total_cmp(&peak(b))));
     let replica = text(&forecast, "replica");
     let summary = text(&forecast, "summary");
@@ -408,16 +408,16 @@ fn forecast(parts: &[Part<'_>]) -> Value {
 
 /// The earliest latch, with the replicas that are latched.
 fn latch(parts: &[Part<'_>]) -> Value {
-    let since = |it: &Part<'_>| field(it.1, "sinceMs");
+    let since = |it: &Part<'_>| field(it.value, "sinceMs");
     let earliest = parts.iter().min_by(|a, b| since(a).total_cmp(&since(b)));
-    let mut latch = earliest.map(|it| it.1.clone()).unwrap_or_default();
+    let mut latch = earliest.map(|it| it.value.clone()).unwrap_or_default();
     put(&mut latch, "replicas", names(parts));
     latch
 }
 
 /// By cluster, the error of each replica that cannot use the shared state.
 fn shared_errors(parts: &[Part<'_>]) -> Value {
-    let clusters = parts.iter().filter_map(|it| it.1.as_object());
+    let clusters = parts.iter().filter_map(|it| it.value.as_object());
     let errors = |cluster: &String| (cluster.clone(), named(&column(parts, cluster)));
     Value::Object(clusters.flat_map(|it| it.keys()).map(errors).collect())
 }
@@ -425,7 +425,7 @@ fn shared_errors(parts: &[Part<'_>]) -> Value {
 /// The replicas respond at different moments. A step at either end that only some of them report
 /// would look like a drop in traffic.
 fn points(parts: &[Part<'_>]) -> Value {
-    let series = || parts.iter().map(|it| elements(it.1));
+    let series = || parts.iter().map(|it| elements(it.value));
     let time = |point: &Value| point.get("time").and_then(Value::as_u64);
     let end = series().filter_map(|it| time(it.last()?)).min();
     let longest = series().map(<[_]>::len).max();
@@ -448,12 +448,12 @@ fn config(parts: &[Part<'_>]) -> Value {
     let digests = column(parts, "rulesDigest");
     let differ = digests
         .iter()
-        .any(|it| Some(it.1) != config.get("rulesDigest"));
+        .any(|it| Some(it.value) != config.get("rulesDigest"));
     put(&mut config, "rulesDiffer", differ);
     let versions = Value::from_iter(
         parts
             .iter()
-            .map(|(name, own)| (*name, own.get("version").cloned())),
+            .map(|part| (part.replica, part.value.get("version").cloned())),
     );
     put(&mut config, "versions", versions);
     config
@@ -462,9 +462,9 @@ fn config(parts: &[Part<'_>]) -> Value {
 /// Each entry of the recycle bin is on one replica.
 fn deletions(parts: &[Part<'_>]) -> Value {
     let mut entries = Vec::new();
-    for &(replica, items) in parts {
-        let items = elements(items).iter();
-        entries.extend(items.map(|it| of_replica(Some(&(replica, it)))));
+    for part in parts {
+        let items = elements(part.value).iter();
+        entries.extend(items.map(|item| of_replica(Some(&Part::new(part.replica, item)))));
     }
     entries.sort_by_cached_key(|it| Reverse(text(it, "time").parse::<jiff::Timestamp>().ok()));
     entries.into()

@@ -96,8 +96,9 @@ impl Connection {
         };
         let tls = match (&user.client_cert_file, &user.client_key_file) {
             (Some(chain), Some(key)) => {
-                let texts = (read(chain)?, read(key)?);
-                client_config(roots, Some((pem(chain, &texts.0), pem(key, &texts.1))))?
+                let chain_text = read(chain)?;
+                let key_text = read(key)?;
+                client_config(roots, Some((pem(chain, &chain_text), pem(key, &key_text))))?
             }
             (None, None) => client_config(roots, None)?,
             _ => return Err(ConnectionError::HalfIdentity),
@@ -135,13 +136,13 @@ fn connect(route: &Route, tls: ClientConfig) -> Result<Sender, ConnectionError> 
     let Proxy { address, login } = Proxy::parse(proxy).ok_or(ConnectionError::Proxy)?;
     if address.scheme_str() == Some("socks5") {
         let mut socks = SocksV5::new(address, tcp);
-        if let Some((user, password)) = login {
+        if let Some(Login { user, password }) = login {
             socks = socks.with_auth(user, password);
         }
         return Ok(sender(builder.wrap_connector(socks)));
     }
     let mut tunnel = Tunnel::new(address, HttpsConnector::from((tcp, tls)));
-    if let Some((user, password)) = login {
+    if let Some(Login { user, password }) = login {
         let value = format!("Basic {}", STANDARD.encode(format!("{user}:{password}")));
         tunnel = tunnel.with_auth(value.try_into().map_err(|_| ConnectionError::Proxy)?);
     }
@@ -156,7 +157,13 @@ fn sender(connector: impl Connect + Clone + Send + Sync + 'static) -> Sender {
 struct Proxy {
     /// With a port, and without the login.
     address: Uri,
-    login: Option<(String, String)>,
+    login: Option<Login>,
+}
+
+/// The credentials in a proxy's URL, decoded.
+struct Login {
+    user: String,
+    password: String,
 }
 
 impl Proxy {
@@ -176,7 +183,10 @@ impl Proxy {
         let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let login = authority.as_str().rsplit_once('@').map(|(login, _)| {
             let (user, password) = login.split_once(':').unwrap_or((login, ""));
-            (decode(user), decode(password))
+            Login {
+                user: decode(user),
+                password: decode(password),
+            }
         });
         Some(Proxy { address, login })
     }

@@ -14,7 +14,7 @@ use sluice_proxy::upstream::{ClusterSpec, CredentialsSpec};
 
 use super::connection::{Connection, ConnectionError, Route};
 use super::exec::PluginError;
-use super::{Context, Files};
+use super::{Context, ExecLogin, Files};
 use crate::admin_client::{AdminClientError, Source};
 
 #[derive(Debug, thiserror::Error)]
@@ -216,7 +216,7 @@ fn credentials(
     ca: Option<&FileOrInline>,
 ) -> Result<CredentialsSpec, TargetError> {
     let has_own = context.token.is_some() || context.certificate.is_some();
-    let Some((file, plugin)) = context.plugin.take().filter(|_| !has_own) else {
+    let Some(ExecLogin { file, plugin }) = context.plugin.take().filter(|_| !has_own) else {
         return Ok(CredentialsSpec {
             client_cert_file: context.certificate.take().map(file_or_inline),
             client_key_file: context.key.take().map(file_or_inline),

@@ -2,11 +2,12 @@
 
 use serde_json::{Value, json};
 
-use super::Route;
+use super::{Part, Route};
 
 /// The responses of replicas `a`, `b` and `c`.
 fn merge(route: &str, responses: &[Value]) -> Value {
-    let parts: Vec<_> = ["a", "b", "c"].into_iter().zip(responses).collect();
+    let named = ["a", "b", "c"].into_iter().zip(responses);
+    let parts: Vec<_> = named.map(|(name, value)| Part::new(name, value)).collect();
     let route = Route::of(&format!("/admin/v1/{route}"));
     route.merge(&parts).unwrap()
 }
