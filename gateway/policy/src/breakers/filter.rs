@@ -177,7 +177,7 @@ impl Selection {
         };
         let sources = source_match(&filter.sources)?;
         let matcher =
-            Matcher::compile("", &matches, None, Some(sources)).map_err(FilterError::Match)?;
+            Matcher::compile_with("", &matches, None, Some(sources)).map_err(FilterError::Match)?;
         let terms = |field, entries: &[String]| {
             Terms::compile(entries).map_err(|(index, reason)| FilterError::Exception {
                 field,

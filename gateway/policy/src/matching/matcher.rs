@@ -201,9 +201,16 @@ pub(crate) struct Matcher {
 }
 
 impl Matcher {
+    /// Compiles a match that selects by neither list shape nor source address.
+    ///
     /// # Errors
-    /// The entry that admits nothing or cannot be read, with its place.
-    pub(crate) fn compile(
+    /// The entry that admits nothing or cannot be parsed, with its field and index.
+    pub(crate) fn compile(rule: &str, matches: &MatchSpec) -> Result<Self, SpecError> {
+        Matcher::compile_with(rule, matches, None, None)
+    }
+
+    /// As [`Matcher::compile`], with the selectors that a [`MatchSpec`] does not have.
+    pub(crate) fn compile_with(
         rule: &str,
         matches: &MatchSpec,
         list_shape: Option<ShapeMatch>,

@@ -15,7 +15,7 @@ impl RequestFilter {
     /// # Errors
     /// The first entry that is invalid.
     pub fn compile(matches: MatchSpec) -> Result<Self, SpecError> {
-        Matcher::compile("filter", &matches, None, None).map(RequestFilter)
+        Matcher::compile("filter", &matches).map(RequestFilter)
     }
 
     /// Whether it selects the request.

@@ -276,7 +276,7 @@ impl FlowTable {
         for rule in all {
             let shape = rule.list_shape;
             let sources = rule.sources.clone();
-            let matcher = Matcher::compile(&rule.id, &rule.matches, shape, sources)?;
+            let matcher = Matcher::compile_with(&rule.id, &rule.matches, shape, sources)?;
             if !seen.insert(&rule.id) {
                 return Err(SpecError {
                     rule: rule.id.clone(),

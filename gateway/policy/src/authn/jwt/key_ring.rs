@@ -50,8 +50,8 @@ pub struct KeyRing {
     stale_for: Duration,
     created: Instant,
     loaded: ArcSwapOption<LoadedKeys>,
-    /// When the last fetch started, and its result. Locked for the duration of a fetch.
-    last_attempt: Mutex<Option<(Instant, Fetched)>>,
+    /// Locked for the duration of a fetch.
+    last_attempt: Mutex<Option<Attempt>>,
     /// When the next refresh is due, in milliseconds after `created`.
     refresh_due: AtomicU64,
 }
@@ -61,6 +61,13 @@ struct LoadedKeys {
     keys: KeySet,
     generation: u64,
     fetched_at: Instant,
+}
+
+/// A finished fetch. Only a fetch installs keys, so those of the last one are the current keys if it
+/// succeeded.
+struct Attempt {
+    started: Instant,
+    outcome: Fetched,
 }
 
 /// The result of verifying a token's signature.
@@ -189,7 +196,7 @@ impl KeyRing {
             return current.ok_or_else(|| KeysOutage("there are no keys".to_owned()));
         };
         let now = Instant::now();
-        if let Some((started, outcome)) = last_attempt.as_ref() {
+        if let Some(Attempt { started, outcome }) = last_attempt.as_ref() {
             // Reuse the result of a fetch that ran while this call waited for the lock.
             let is_newer = |loaded: &LoadedKeys| Some(loaded.generation) != seen;
             let is_after_request = *started >= requested;
@@ -212,7 +219,10 @@ impl KeyRing {
         if let Err(outage) = &outcome {
             tracing::warn!(%outage, "cannot fetch an issuer's keys; using the cached keys");
         }
-        *last_attempt = Some((now, outcome.clone()));
+        *last_attempt = Some(Attempt {
+            started: now,
+            outcome: outcome.clone(),
+        });
         outcome
     }
 
