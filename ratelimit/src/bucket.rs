@@ -197,10 +197,7 @@ impl Bucket {
     }
 
     fn limiter<'a>(&'a self, quota: &Quota, now: Moment) -> Limiter<'a> {
-        let clock = CallClock {
-            next: Cell::new(Nanos::new(0)),
-            now: to_nanos(now),
-        };
+        let clock = CallClock::at(now);
         RateLimiter::new(quota.gcra(), BorrowedState(&self.full_at), clock)
     }
 
@@ -289,15 +286,28 @@ impl StateStore for BorrowedState<'_> {
 
 /// Returns zero to the limiter's constructor, and the caller's time afterwards.
 struct CallClock {
-    next: Cell<Nanos>,
+    was_read: Cell<bool>,
     now: Nanos,
+}
+
+impl CallClock {
+    fn at(now: Moment) -> Self {
+        CallClock {
+            was_read: Cell::new(false),
+            now: to_nanos(now),
+        }
+    }
 }
 
 impl Clock for CallClock {
     type Instant = Nanos;
 
     fn now(&self) -> Nanos {
-        self.next.replace(self.now)
+        if self.was_read.replace(true) {
+            self.now
+        } else {
+            Nanos::new(0)
+        }
     }
 }
 

@@ -59,12 +59,20 @@ pub struct Usage {
     pub count: u32,
 }
 
+/// The admissions of one key that the peers have not been sent yet.
+#[derive(Debug)]
+struct Unreported {
+    /// The quota of the latest admission.
+    quota: Quota,
+    count: u32,
+}
+
 /// One process's buckets for all shared rate limits.
 #[derive(Debug)]
 pub struct Global {
     processes: NonZeroU32,
     buckets: Keyed<Bucket>,
-    unreported: DashMap<GlobalKey, (Quota, u32), RandomState>,
+    unreported: DashMap<GlobalKey, Unreported, RandomState>,
     connected_until: AtomicU64,
 }
 
@@ -97,8 +105,12 @@ impl Global {
             return bucket.check(&quota.share(self.processes), now, random);
         }
         bucket.check(quota, now, random)?;
-        let mut unreported = self.unreported.entry(key).or_insert((*quota, 0));
-        *unreported = (*quota, unreported.1.saturating_add(1));
+        let mut unreported = self.unreported.entry(key).or_insert(Unreported {
+            quota: *quota,
+            count: 0,
+        });
+        unreported.quota = *quota;
+        unreported.count = unreported.count.saturating_add(1);
         Ok(())
     }
 
@@ -108,9 +120,9 @@ impl Global {
         if let Some(bucket) = self.buckets.peek(&key.local()) {
             bucket.refund();
         }
-        self.unreported.remove_if_mut(&key, |_, (_, count)| {
-            *count = count.saturating_sub(1);
-            *count == 0
+        self.unreported.remove_if_mut(&key, |_, unreported| {
+            unreported.count = unreported.count.saturating_sub(1);
+            unreported.count == 0
         });
     }
 
@@ -128,10 +140,11 @@ impl Global {
     /// largest share of their rate are returned; the others count only locally.
     pub fn take_usage(&self, keys_max: usize) -> Vec<Usage> {
         let mut all = Vec::new();
-        self.unreported.retain(|&key, &mut (quota, count)| {
-            all.push(Usage { key, quota, count });
-            false
-        });
+        self.unreported
+            .retain(|&key, &mut Unreported { quota, count }| {
+                all.push(Usage { key, quota, count });
+                false
+            });
         if all.len() > keys_max {
             all.select_nth_unstable_by_key(keys_max, |usage| Reverse(usage.nanos()));
             all.truncate(keys_max);
