@@ -30,7 +30,7 @@ impl AggregatedApis {
             || self
                 .0
                 .get(group)
-                .is_some_and(|it| it.iter().any(|it| it == version))
+                .is_some_and(|versions| versions.iter().any(|known| known == version))
     }
 }
 

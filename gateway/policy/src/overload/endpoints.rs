@@ -155,12 +155,10 @@ impl Endpoints {
         is_awaited: bool,
         now: Instant,
     ) -> impl Iterator<Item = Arc<str>> {
-        self.all.iter_mut().filter_map(move |it| {
-            let is_busy = is_awaited || 2 * it.in_use() >= LIMIT_MIN;
-            it.limit
-                .probes
-                .start(is_busy, now)
-                .then(|| it.url.clone())?
+        self.all.iter_mut().filter_map(move |endpoint| {
+            let is_busy = is_awaited || 2 * endpoint.in_use() >= LIMIT_MIN;
+            let is_due = endpoint.limit.probes.start(is_busy, now);
+            if is_due { endpoint.url.clone() } else { None }
         })
     }
 
@@ -211,7 +209,7 @@ impl Endpoints {
         let is_usable = |id: &u64| self.usable().any(|it| it.id == *id);
         let bound = section.endpoint.filter(is_usable);
         self.usable()
-            .filter(move |it| bound.is_none_or(|id| it.id == id))
+            .filter(move |endpoint| bound.is_none_or(|id| endpoint.id == id))
     }
 
     fn emptiest(&self, section: Section, accepts: impl Fn(&Endpoint) -> bool) -> Option<u64> {

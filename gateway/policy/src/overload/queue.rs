@@ -61,12 +61,26 @@ impl Backlog {
     }
 }
 
+/// A waiting flow in the order of turns. The derived order needs `tag` to come first.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct TaggedFlow {
+    tag: u64,
+    flow: u64,
+}
+
+/// A flow of large lists in the order of shedding. The derived order needs `rank` to come first.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RankedFlow {
+    rank: u64,
+    flow: u64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct FairQueue {
     backlogs: HashMap<u64, Backlog>,
-    /// The tag and the key of each flow. No section is empty.
-    by_tag: BTreeMap<Section, BTreeSet<(u64, u64)>>,
-    by_rank: BTreeSet<(u64, u64)>,
+    /// No section is empty.
+    by_tag: BTreeMap<Section, BTreeSet<TaggedFlow>>,
+    by_rank: BTreeSet<RankedFlow>,
     virtual_time: u64,
     len: usize,
 }
@@ -88,8 +102,10 @@ impl FairQueue {
         let backlog = self.backlogs.entry(flow).or_insert_with(|| {
             let tag = self.virtual_time + cost;
             let rank = (section.class == Class::LargeList).then_some(rank);
-            self.by_tag.entry(section).or_default().insert((tag, flow));
-            self.by_rank.extend(rank.map(|rank| (rank, flow)));
+            let flows = self.by_tag.entry(section).or_default();
+            flows.insert(TaggedFlow { tag, flow });
+            self.by_rank
+                .extend(rank.map(|rank| RankedFlow { rank, flow }));
             Backlog {
                 section,
                 tag,
@@ -110,7 +126,7 @@ impl FairQueue {
     /// The next request of each flow in a section, in the order of their turns.
     pub(super) fn turns(&self, section: Section) -> impl Iterator<Item = Turn> {
         let flows = self.by_tag.get(&section).into_iter().flatten();
-        flows.filter_map(|&(tag, flow)| {
+        flows.filter_map(|&TaggedFlow { tag, flow }| {
             let (position, _) = self.backlogs.get(&flow)?.next()?;
             Some(Turn {
                 tag,
@@ -146,13 +162,14 @@ impl FairQueue {
             return;
         }
         if let Some(flows) = self.by_tag.get_mut(&backlog.section) {
-            flows.remove(&(backlog.tag, flow));
+            let tag = backlog.tag;
+            flows.remove(&TaggedFlow { tag, flow });
             if flows.is_empty() {
                 self.by_tag.remove(&backlog.section);
             }
         }
         if let Some(rank) = backlog.rank {
-            self.by_rank.remove(&(rank, flow));
+            self.by_rank.remove(&RankedFlow { rank, flow });
         }
         self.backlogs.remove(&flow);
     }
@@ -173,7 +190,7 @@ impl FairQueue {
 
     /// A request to shed while more than `clients_max` clients wait with large lists.
     pub(super) fn excess(&self, clients_max: usize) -> Option<u64> {
-        let &(_, flow) = self.by_rank.last()?;
+        let flow = self.by_rank.last()?.flow;
         self.last_of(flow)
             .filter(|_| self.by_rank.len() > clients_max)
     }
@@ -182,9 +199,11 @@ impl FairQueue {
         if let Some(backlog) = self.backlogs.get_mut(&flow)
             && let Some(flows) = self.by_tag.get_mut(&backlog.section)
         {
-            flows.remove(&(backlog.tag, flow));
-            backlog.tag = change(backlog.tag);
-            flows.insert((backlog.tag, flow));
+            let tag = backlog.tag;
+            flows.remove(&TaggedFlow { tag, flow });
+            let tag = change(tag);
+            backlog.tag = tag;
+            flows.insert(TaggedFlow { tag, flow });
         }
     }
 }

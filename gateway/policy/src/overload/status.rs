@@ -1,6 +1,7 @@
 //! What operators see of overload protection.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 use std::time::Instant;
 
 use foldhash::HashMap;
@@ -138,6 +139,15 @@ fn heaviest_namespaces<'a>(
     heaviest.map(status).collect()
 }
 
+/// A copy of one flow's counts, which is summed up after the pool's lock is released.
+struct FlowLoad {
+    user: Arc<UserInfo>,
+    /// Its running and waiting seats together.
+    demand: u64,
+    running_seats: u64,
+    waiting_requests: u64,
+}
+
 impl Overload {
     /// The current limits, queues and counters.
     #[must_use]
@@ -158,17 +168,16 @@ impl Overload {
         for (subset, pool) in self.pools() {
             let pool = pool.lock();
             status.overloaded |= pool.is_overloaded(now);
-            status
-                .endpoints
-                .extend(pool.endpoints.usable().filter_map(|it| {
-                    Some(EndpointStatus {
-                        endpoint: it.url.as_deref()?.to_owned(),
-                        subset: subset.as_deref().map(str::to_owned),
-                        limit: it.limit.seats(),
-                        in_use: it.in_use(),
-                        slow_percent: it.limit.slow_percent(),
-                    })
-                }));
+            let endpoints = pool.endpoints.usable().filter_map(|endpoint| {
+                Some(EndpointStatus {
+                    endpoint: endpoint.url.as_deref()?.to_owned(),
+                    subset: subset.as_deref().map(str::to_owned),
+                    limit: endpoint.limit.seats(),
+                    in_use: endpoint.in_use(),
+                    slow_percent: endpoint.limit.slow_percent(),
+                })
+            });
+            status.endpoints.extend(endpoints);
             for (lane, sum) in Lane::ALL.into_iter().zip(&mut status.lanes) {
                 let counts = pool.counts.get(lane);
                 sum.running += counts.running;
@@ -179,22 +188,22 @@ impl Overload {
                 sum.would_queue += counts.would_queue;
                 sum.would_reject += counts.would_reject;
             }
-            flows.extend(pool.flows.values().map(|it| {
-                let waiting = it.waiting as u64;
-                (it.user.clone(), it.running_seats, it.waiting_seats, waiting)
+            flows.extend(pool.flows.values().map(|flow| FlowLoad {
+                user: Arc::clone(&flow.user),
+                demand: flow.running_seats + flow.waiting_seats,
+                running_seats: flow.running_seats,
+                waiting_requests: flow.waiting as u64,
             }));
         }
-        let demands = flows.iter().map(|(user, running_seats, waiting_seats, _)| {
-            (&**user, running_seats + waiting_seats)
-        });
+        let demands = flows.iter().map(|flow| (&*flow.user, flow.demand));
         status.demand = demands.clone().map(|(_, demand)| demand).sum();
         status.namespaces = heaviest_namespaces(demands);
         let mut clients: HashMap<&str, ClientStatus> = HashMap::default();
-        for (user, running_seats, waiting_seats, waiting) in &flows {
-            let client = clients.entry(user.name.as_str()).or_default();
-            client.demand += running_seats + waiting_seats;
-            client.seats += running_seats;
-            client.waiting += waiting;
+        for flow in &flows {
+            let client = clients.entry(flow.user.name.as_str()).or_default();
+            client.demand += flow.demand;
+            client.seats += flow.running_seats;
+            client.waiting += flow.waiting_requests;
         }
         let mut clients: Vec<_> = clients.into_iter().collect();
         clients.sort_unstable_by_key(|(name, it)| (Reverse(it.demand), *name));

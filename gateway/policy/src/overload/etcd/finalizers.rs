@@ -95,7 +95,8 @@ impl<'a> FinalizerCheck<'a> {
 
     fn keeps(&self, finalizer: &str) -> Option<bool> {
         if let Ok((_, message)) = wire::open(self.body) {
-            let fields = Fields::new(wire::find(message, METADATA)?.1.bytes().ok()?);
+            let (_, metadata) = wire::find(message, METADATA)?;
+            let fields = Fields::new(metadata.bytes().ok()?);
             let kept = (FINALIZERS, wire::Content::Bytes(finalizer.as_bytes()));
             return Some(fields.flatten().any(|field| field == kept));
         }

@@ -25,8 +25,8 @@ use sluice_core::status::{Refusal, Stage};
 
 use super::{Caller, Overload, RETRY_AFTER_MAX};
 pub use finalizers::FinalizerCheck;
-use space::Allowance;
 pub(super) use space::Space;
+use space::{Allowance, ResourceSize};
 
 /// As many as a warning has room for.
 const LARGEST_MAX: usize = 3;
@@ -201,11 +201,15 @@ impl Overload {
         objects: &BTreeMap<String, u64>,
         bytes: &BTreeMap<String, u64>,
     ) {
-        let size =
-            |(name, count): (&String, &u64)| (name.clone(), *count, bytes.get(name).copied());
-        let mut all = Vec::from_iter(objects.iter().map(size));
-        all.sort_by_key(|&(_, count, bytes)| {
-            Reverse(bytes.unwrap_or(count.saturating_mul(USUAL_OBJECT_BYTES)))
+        let sizes = objects.iter().map(|(name, count)| ResourceSize {
+            name: name.clone(),
+            objects: *count,
+            bytes: bytes.get(name).copied(),
+        });
+        let mut all = Vec::from_iter(sizes);
+        all.sort_by_key(|size| {
+            let guess = size.objects.saturating_mul(USUAL_OBJECT_BYTES);
+            Reverse(size.bytes.unwrap_or(guess))
         });
         self.space.lock().largest = all.into_iter().take(LARGEST_MAX).collect();
     }
@@ -214,11 +218,14 @@ impl Overload {
     #[doc(hidden)]
     #[must_use]
     pub fn largest_resources(&self) -> Vec<(String, u64, Option<u64>)> {
-        let largest = self
-            .settings()
-            .etcd
-            .map(|_| self.space.lock().largest.clone());
-        largest.unwrap_or_default()
+        if self.settings().etcd.is_none() {
+            return Vec::new();
+        }
+        let largest = self.space.lock().largest.clone();
+        largest
+            .into_iter()
+            .map(|size| (size.name, size.objects, size.bytes))
+            .collect()
     }
 
     fn update_space(&self, update: impl FnOnce(&mut Space)) {

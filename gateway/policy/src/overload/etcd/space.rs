@@ -93,11 +93,28 @@ struct Hold {
     has_failed_trial: bool,
 }
 
+/// One reading of the database's size.
+#[derive(Debug)]
+struct Reading {
+    size: u64,
+    /// The bytes per second by which it rose above the largest of the earlier readings.
+    rise: f64,
+}
+
+/// How much of etcd one resource takes.
+#[derive(Clone, Debug)]
+pub(super) struct ResourceSize {
+    pub(super) name: String,
+    pub(super) objects: u64,
+    /// The apiserver's estimate, if it gives one.
+    pub(super) bytes: Option<u64>,
+}
+
 #[derive(Debug, Default)]
 pub(in crate::overload) struct Space {
     settings: Option<EtcdSettings>,
-    /// Sizes, each with the bytes per second by which it rose above the largest.
-    readings: VecDeque<(u64, f64)>,
+    /// The newest first.
+    readings: VecDeque<Reading>,
     /// The largest of the readings.
     size: Option<u64>,
     read_at: Option<Instant>,
@@ -115,7 +132,7 @@ pub(in crate::overload) struct Space {
     /// By resource, the number of objects before the warning began.
     objects: BTreeMap<String, u64>,
     growing: Vec<String>,
-    pub(super) largest: Vec<(String, u64, Option<u64>)>,
+    pub(super) largest: Vec<ResourceSize>,
     pub(super) rejected: u64,
     pub(super) would_reject: u64,
 }
@@ -194,10 +211,12 @@ impl Space {
         if self.settings.is_none() || self.is_reading {
             return false;
         }
-        let pause = match self.needs_early_reading() {
-            true => self.early_pause,
-            false if self.is_alert || self.error.is_some() => READ_EVERY_WHEN_ALERT,
-            false => READ_EVERY,
+        let pause = if self.needs_early_reading() {
+            self.early_pause
+        } else if self.is_alert || self.error.is_some() {
+            READ_EVERY_WHEN_ALERT
+        } else {
+            READ_EVERY
         };
         self.is_reading = self.tried_at.is_none_or(|tried| now >= tried + pause);
         self.is_reading
@@ -228,10 +247,10 @@ impl Space {
         let seconds = self.read_at.replace(now).map_or(f64::MAX, since);
         let rise = size.saturating_sub(self.size.unwrap_or(size)) as f64 / seconds;
         self.readings.truncate(READINGS_KEPT - 1);
-        self.readings.push_front((size, rise));
-        self.size = self.readings.iter().map(|(size, _)| *size).max();
+        self.readings.push_front(Reading { size, rise });
+        self.size = self.readings.iter().map(|reading| reading.size).max();
 
-        let mut rises = Vec::from_iter(self.readings.iter().map(|(_, rise)| *rise));
+        let mut rises = Vec::from_iter(self.readings.iter().map(|reading| reading.rise));
         rises.sort_by(|a, b| b.total_cmp(a));
         let confirmed = rises.get(FALSE_RISES_MAX).unwrap_or(&0.0).min(rise);
         self.growth.add(confirmed * seconds);
@@ -259,7 +278,7 @@ impl Space {
         // Also the mean, or the last seconds of another writer's flood would look explained.
         let is_explained = rise.max(self.growth.mean) <= explained;
         heavy.retain(|(name, _)| !self.held.contains_key(*name));
-        heavy.sort_by(|a, b| b.1.mean.total_cmp(&a.1.mean));
+        heavy.sort_by(|(_, a), (_, b)| b.mean.total_cmp(&a.mean));
 
         // The heaviest first, until the rest is no danger.
         let mut rest: f64 = heavy.iter().map(|(_, rate)| rate.mean).sum();
@@ -293,10 +312,12 @@ impl Space {
                 hold.renewed_at = now;
                 periods = 0.0;
             }
-            hold.per_second = match periods < 1.0 {
-                true => strict,
-                false if hold.has_failed_trial => trial,
-                false => trial * (periods - 1.0).exp2(),
+            hold.per_second = if periods < 1.0 {
+                strict
+            } else if hold.has_failed_trial {
+                trial
+            } else {
+                trial * (periods - 1.0).exp2()
             };
             if rate > hold.per_second.max(trial) / 2.0 {
                 hold.renewed_at = now;

@@ -33,7 +33,7 @@ impl Watch {
         let (events, mut receiver) = mpsc::unbounded_channel();
         let frames = futures_util::stream::poll_fn(move |cx| {
             let next = receiver.poll_recv(cx);
-            next.map(|it| it.map(|data| Ok::<_, BodyError>(Frame::data(data))))
+            next.map(|event| event.map(|data| Ok::<_, BodyError>(Frame::data(data))))
         });
         let response = Response::builder().header("content-type", "application/json");
         let response = response.body(Body::boxed(StreamBody::new(frames))).unwrap();
