@@ -106,11 +106,13 @@ impl<'a> Search<'a> {
 
 /// The contents of one field of a DER sequence.
 fn field(sequence: &[u8], index: usize) -> Option<&[u8]> {
-    let mut rest = Any::from_der(sequence).ok()?.1.data;
+    let (_, sequence) = Any::from_der(sequence).ok()?;
+    let mut rest = sequence.data;
     for _ in 0..index {
-        rest = Any::from_der(rest).ok()?.0;
+        (rest, _) = Any::from_der(rest).ok()?;
     }
-    Some(Any::from_der(rest).ok()?.1.data)
+    let (_, field) = Any::from_der(rest).ok()?;
+    Some(field.data)
 }
 
 /// `None` if rustls does not support the algorithm, such as SHA-1.

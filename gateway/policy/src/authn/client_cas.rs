@@ -58,8 +58,15 @@ impl Proof {
     }
 }
 
+/// The user of a valid certificate, and what the probes have shown about its CA.
+#[derive(Debug)]
+pub(super) struct CertifiedUser {
+    pub(super) user: Arc<UserInfo>,
+    pub(super) proof: Proof,
+}
+
 /// A certificate's user and proof, or why it is rejected.
-type Verified = Result<(Arc<UserInfo>, Proof), Arc<str>>;
+type Verified = Result<CertifiedUser, Arc<str>>;
 
 impl ClientCas {
     /// How long an accepted probe vouches for its CA, and so the longest that a retired one works.
@@ -161,14 +168,15 @@ impl ClientCas {
         };
         // Finding the issuer costs signature checks, and matters only if the proofs differ.
         if worst == Proof::Current || trusted.roots().iter().all(|root| of_root(root) == worst) {
-            return Ok((user, worst));
+            return Ok(CertifiedUser { user, proof: worst });
         }
         let best = trusted
             .issuers_of(chain, unix_now)
             .iter()
             .map(of_root)
             .max();
-        Ok((user, best.unwrap_or(worst)))
+        let proof = best.unwrap_or(worst);
+        Ok(CertifiedUser { user, proof })
     }
 
     /// Waits until the certificate is proven or rejected. Unless it `outwaits_failures`, it fails
@@ -183,7 +191,7 @@ impl ClientCas {
             loop {
                 let updated = self.updated.notified();
                 match self.verify(connection, unix_now) {
-                    Ok((_, Proof::Missing | Proof::Expired)) => updated.await,
+                    Ok(certified) if certified.proof != Proof::Current => updated.await,
                     verified => return verified,
                 }
             }
@@ -199,7 +207,7 @@ impl ClientCas {
                        confirmed its CA";
         // Another thread may have stored a proof after `decided` was polled.
         match self.verify(connection, unix_now) {
-            Ok((_, Proof::Missing | Proof::Expired)) => {
+            Ok(certified) if certified.proof != Proof::Current => {
                 Err(Refusal::unavailable(Stage::Authn, message))
             }
             verified => Ok(verified),

@@ -36,7 +36,7 @@ use sluice_core::request::RequestInfo;
 use sluice_core::status::{Refusal, Stage};
 
 use self::bearer::TOKEN_BYTES_MAX;
-use self::client_cas::Proof;
+use self::client_cas::{CertifiedUser, Proof};
 use self::jwt::{LocalResult, LocalTokens};
 use self::review::ReviewError;
 use self::token::{PresentedToken, TokenRejection};
@@ -328,26 +328,29 @@ impl Authenticator {
             && !connection.client_chain.is_empty()
         {
             let verified = match cas.verify(connection, unix_now) {
-                Ok((user, Proof::Expired)) if options.allows_expired_proof => {
+                Ok(CertifiedUser {
+                    user,
+                    proof: Proof::Expired,
+                }) if options.allows_expired_proof => {
                     return Ok((user, Credential::UnprovenCertificate));
                 }
-                Ok((_, proof)) if proof != Proof::Current => {
+                Ok(CertifiedUser { proof, .. }) if proof != Proof::Current => {
                     let outwaits = options.outwaits_start && proof == Proof::Missing;
                     Box::pin(cas.until_decided(connection, unix_now, outwaits)).await?
                 }
                 verified => verified,
             };
             match verified {
-                Ok((user, _)) => return Ok((user, Credential::Certificate)),
+                Ok(CertifiedUser { user, .. }) => return Ok((user, Credential::Certificate)),
                 // A valid token can still authenticate the request, as in kube-apiserver.
                 Err(reason) => certificate_error = Some(reason),
             }
         }
         if let Some(token) = bearer::find(headers).map_err(unauthorized)? {
-            // Boxed to keep the future small for requests with a certificate.
             let may_be_unverified = options
                 .passed_token
                 .is_some_and(|wait| wait != ReviewWait::Long);
+            // Boxed to keep the future small for requests with a certificate.
             return match Box::pin(self.authenticate_token(source, &token, unix_now, options)).await
             {
                 Err(refusal) if refusal.code.is_server_error() && may_be_unverified => {

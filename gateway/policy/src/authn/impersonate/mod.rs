@@ -53,6 +53,13 @@ struct DecisionKey {
     attributes: Attributes,
 }
 
+/// Identifies the impersonations for which one successful mode is remembered.
+#[derive(PartialEq, Eq, Hash)]
+struct LastModeKey {
+    caller_name: String,
+    applicable: &'static [Mode],
+}
+
 /// Authorizes impersonation with the cluster's own authorizer.
 pub struct Impersonation {
     reviewer: Arc<dyn Reviewer>,
@@ -68,7 +75,7 @@ pub struct Impersonation {
 struct Constrained {
     /// The last successful mode, by caller and applicable modes. It is tried first, which saves the
     /// reviews for the others.
-    last_modes: Cache<(String, &'static [Mode]), Mode>,
+    last_modes: Cache<LastModeKey, Mode>,
     /// Limits all of a caller's reviews, including successful ones. These modes also review the
     /// request itself, so one narrow permission could cause any number of distinct reviews.
     reviews: SourceLimit,
@@ -121,7 +128,10 @@ impl Impersonation {
             return Ok((target.into_user(false), false));
         };
         let applicable = Mode::applicable(caller, &target);
-        let key = (caller.name.clone(), applicable);
+        let key = LastModeKey {
+            caller_name: caller.name.clone(),
+            applicable,
+        };
         let last_mode = last_modes.get(&key).await;
         let mut modes = applicable.to_vec();
         // The sort is stable, so the other modes stay in kube-apiserver's order.

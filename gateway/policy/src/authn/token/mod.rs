@@ -169,7 +169,14 @@ impl Accepted {
 /// The result of a completed review.
 type ReviewResult = Result<Arc<UserInfo>, TokenRejection>;
 
-type Flights = SingleFlight<(TokenDigest, Purpose), ReviewResult>;
+type Flights = SingleFlight<ReviewKey, ReviewResult>;
+
+/// Identifies the reviews that concurrent requests can share.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct ReviewKey {
+    digest: TokenDigest,
+    purpose: Purpose,
+}
 
 /// What a review is needed for.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -365,7 +372,10 @@ impl TokenReviews {
             Ok(result)
         };
         let client = host(presented.source).to_string();
-        let key = (digest, Purpose::Decision);
+        let key = ReviewKey {
+            digest,
+            purpose: Purpose::Decision,
+        };
         self.unknown
             .run(key, &client, None, Box::pin(reviewing))
             .await
@@ -394,7 +404,10 @@ impl TokenReviews {
         if let Some(rejection) = self.rejected.get(&presented.digest).await {
             return Some(Err(rejection));
         }
-        let key = (presented.digest, Purpose::Decision);
+        let key = ReviewKey {
+            digest: presented.digest,
+            purpose: Purpose::Decision,
+        };
         let review = self.renewal(presented.token, key, presented.unix_now);
         let client = self.owner(presented.token, presented.digest).await;
         self.known
@@ -419,7 +432,10 @@ impl TokenReviews {
         unix_now: Duration,
         wait: ReviewWait,
     ) -> Option<ReviewResult> {
-        let key = (digest, Purpose::Request);
+        let key = ReviewKey {
+            digest,
+            purpose: Purpose::Request,
+        };
         let client = self.owner(token, digest).await;
         let review = self.renewal(token, key, unix_now);
         let result = self.known.run(key, &client, wait.limit(false), review);
@@ -430,9 +446,10 @@ impl TokenReviews {
     fn renewal(
         self: &Arc<Self>,
         token: &str,
-        (digest, purpose): (TokenDigest, Purpose),
+        key: ReviewKey,
         unix_now: Duration,
     ) -> impl Future<Output = Result<ReviewResult, ReviewError>> + Send + use<> {
+        let ReviewKey { digest, purpose } = key;
         let this = Arc::clone(self);
         let token = token.to_owned();
         Box::pin(async move {
@@ -453,7 +470,8 @@ impl TokenReviews {
         token: &str,
         digest: TokenDigest,
         user: UserInfo,
-        (reviewed_at, unix_now): (Instant, Duration),
+        reviewed_at: Instant,
+        unix_now: Duration,
     ) -> Arc<UserInfo> {
         let old = self.accepted.get(&digest).await;
         if old.is_none() {

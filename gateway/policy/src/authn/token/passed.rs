@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use sluice_core::identity::UserInfo;
 
-use super::{PresentedToken, Purpose, ReviewResult, ReviewWait, TokenRejection, TokenReviews};
+use super::{
+    PresentedToken, Purpose, ReviewKey, ReviewResult, ReviewWait, TokenRejection, TokenReviews,
+};
 use crate::authn::limits::host;
 use crate::authn::review::{REVIEW_WAIT, ReviewError};
 
@@ -39,7 +41,10 @@ impl TokenReviews {
         wait: ReviewWait,
     ) -> Result<ReviewResult, ReviewError> {
         let PresentedToken { token, digest, .. } = presented;
-        let key = (digest, Purpose::Request);
+        let key = ReviewKey {
+            digest,
+            purpose: Purpose::Request,
+        };
         let last = self.accepted.get(&digest).await;
         let is_fresh = last.as_ref().is_some_and(|last| last.is_fresh());
         let expiry = last.as_ref().and_then(|last| last.expiry);
@@ -89,8 +94,9 @@ impl TokenReviews {
             }
         });
         let client = host(presented.source).to_string();
+        let key = ReviewKey { digest, purpose };
         self.unknown
-            .run((digest, purpose), &client, wait.limit(true), review)
+            .run(key, &client, wait.limit(true), review)
             .await
     }
 }

@@ -41,9 +41,10 @@ impl TokenReviews {
             Ok(user) => {
                 self.rejected.invalidate(&digest).await;
                 self.known_rejected.invalidate(&digest).await;
-                Ok(Ok(self
-                    .cache_acceptance(token, digest, user, (started, unix_now))
-                    .await))
+                let user = self
+                    .cache_acceptance(token, digest, user, started, unix_now)
+                    .await;
+                Ok(Ok(user))
             }
             Err(rejection) => {
                 if purpose == Purpose::Decision {
