@@ -107,10 +107,11 @@ impl Endpoints {
         let mut urls: Vec<_> = endpoints.map(|it| it.url).collect();
         urls.extend(self.manual.drained().into_iter().map(|it| it.url));
         let wanted = name.trim_end_matches('/');
-        let is_it = |url: &&String| {
-            *url == wanted || url.split_once("://").is_some_and(|it| it.1 == wanted)
+        let is_wanted = |url: &&String| {
+            let without_scheme = url.split_once("://").map(|(_, rest)| rest);
+            *url == wanted || without_scheme == Some(wanted)
         };
-        let found = urls.iter().find(is_it).cloned();
+        let found = urls.iter().find(is_wanted).cloned();
         found.ok_or_else(|| BreakerError::unknown("endpoint", name, urls))
     }
 
@@ -122,12 +123,12 @@ impl Endpoints {
 
     /// Endpoints that outlier detection keeps some or all requests away from.
     fn ejected(&self) -> Vec<BreakerRow> {
-        let row = |it: EndpointState| {
-            let (ejection, phase) = it.ejection?;
-            let (since, remaining) = it.ejection_times.unwrap_or_default();
+        let row = |endpoint: EndpointState| {
+            let (ejection, phase) = endpoint.ejection?;
+            let (since, remaining) = endpoint.ejection_times.unwrap_or_default();
             Some(BreakerRow {
                 scope: "endpoint".to_owned(),
-                name: it.url,
+                name: endpoint.url,
                 phase: phase.to_owned(),
                 admitting_percent: 0,
                 reason: ejection.reason().to_owned(),
@@ -151,7 +152,7 @@ impl EndpointBreakers for Endpoints {
         let drained = self.manual.drained().into_iter().map(|it| it.row);
         let mut rows: Vec<_> = drained.collect();
         let mut ejected = self.ejected();
-        ejected.retain(|it| rows.iter().all(|drained| drained.name != it.name));
+        ejected.retain(|row| rows.iter().all(|drained| drained.name != row.name));
         rows.extend(ejected);
         rows
     }
@@ -180,13 +181,13 @@ impl EndpointBreakers for Endpoints {
         if self.manual.terms(Target::Endpoint, &url).is_some() {
             return self.change(&url, Action::Reset, &plain_terms("", ""));
         }
-        Err(if self.ejected().iter().any(|it| it.name == url) {
-            BreakerError::Conflict(format!(
+        if self.ejected().iter().any(|it| it.name == url) {
+            return Err(BreakerError::Conflict(format!(
                 "endpoint {url} was ejected automatically, and cannot be reset; it returns when its time in `sluice breaker list` is over and a trial request succeeds"
-            ))
-        } else {
-            BreakerError::NotFound(format!("no breaker of endpoint {url} is open"))
-        })
+            )));
+        }
+        let message = format!("no breaker of endpoint {url} is open");
+        Err(BreakerError::NotFound(message))
     }
 
     fn ramp(&self, name: &str, ramp: Ramp, by: &str) -> Result<(), BreakerError> {

@@ -22,7 +22,7 @@ use sluice_core::runtime::disk::DiskThread;
 use sluice_ratelimit::{Percent, Ramp};
 
 use super::file::File;
-use super::record::{Action, Record, Records, Target, millis};
+use super::record::{Action, BreakerId, Record, Records, Target, millis};
 use super::sharing::Sharing;
 use super::{BreakerFault, BreakerTerms, Breakers, Heartbeats};
 pub use targets::Drained;
@@ -49,7 +49,7 @@ struct State {
     /// Counts the changes made in this process.
     changes: u64,
     /// When each open breaker of a missing rule or cluster closes.
-    orphan_after: BTreeMap<(Target, String), Instant>,
+    orphan_after: BTreeMap<BreakerId, Instant>,
 }
 
 /// How far a change got beyond this process.
@@ -145,7 +145,8 @@ impl Manual {
         let record = state.next_record(scope, name, action, terms);
         self.apply(&record, Duration::ZERO)?;
         state.add(&record);
-        state.orphan_after.remove(&(scope, record.name));
+        let name = record.name;
+        state.orphan_after.remove(&BreakerId { scope, name });
         Ok(())
     }
 
@@ -212,7 +213,12 @@ impl Manual {
             return Ok(());
         };
         let manual = Arc::clone(self);
-        let sync = move || file.sync(|saved| manual.merge(saved).0);
+        let sync = move || {
+            file.sync(|saved| {
+                let (merged, _) = manual.merge(saved);
+                merged
+            })
+        };
         let manual = Arc::clone(self);
         let saved = tokio::task::spawn_blocking(move || manual.disk.run(sync)).await?;
         let was_failing = self

@@ -125,6 +125,13 @@ pub(super) fn millis(span: Duration) -> u64 {
 }
 
 impl Record {
+    pub(super) fn id(&self) -> BreakerId {
+        BreakerId {
+            scope: self.scope,
+            name: self.name.clone(),
+        }
+    }
+
     fn needs_format_2(&self) -> bool {
         let filter = &self.filter;
         !filter.clusters.is_empty() || !filter.sources.is_empty() || filter.close_watches
@@ -175,9 +182,16 @@ impl Record {
     }
 }
 
+/// Identifies a breaker. The derived order is that of the saved records.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct BreakerId {
+    pub(super) scope: Target,
+    pub(super) name: String,
+}
+
 /// At most one record for each breaker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Records(BTreeMap<(Target, String), Record>);
+pub(super) struct Records(BTreeMap<BreakerId, Record>);
 
 /// Why saved or shared breakers cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -228,7 +242,8 @@ impl Records {
     }
 
     pub(super) fn get(&self, scope: Target, name: &str) -> Option<&Record> {
-        self.0.get(&(scope, name.to_owned()))
+        let name = name.to_owned();
+        self.0.get(&BreakerId { scope, name })
     }
 
     /// Takes `record` unless a newer one is known; returns whether it did.
@@ -236,8 +251,7 @@ impl Records {
         let known = self.get(record.scope, &record.name);
         let is_newer = known.is_none_or(|it| it < record);
         if is_newer {
-            let key = (record.scope, record.name.clone());
-            self.0.insert(key, record.clone());
+            self.0.insert(record.id(), record.clone());
         }
         is_newer
     }

@@ -96,10 +96,17 @@ impl Drop for Waiter {
     }
 }
 
+/// Identifies the state of a rule, or of a `share`, in one cluster.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct StateKey {
+    cluster: Arc<str>,
+    id: Arc<str>,
+}
+
 #[derive(Debug, Default)]
 struct Rules {
-    /// By cluster and rule. Bounded by what operators write, within the grace.
-    by_id: HashMap<(Arc<str>, Arc<str>), Arc<RuleState>>,
+    /// Bounded by the rules that operators have written within [`GONE_GRACE`].
+    by_id: HashMap<StateKey, Arc<RuleState>>,
     next_number: u64,
 }
 
@@ -233,7 +240,10 @@ impl LiveState {
     fn state(&self, cluster: &Arc<str>, id: &str, is_share: bool) -> Arc<RuleState> {
         let mut rules = self.rules.lock();
         let id: Arc<str> = id.into();
-        let key = (Arc::clone(cluster), Arc::clone(&id));
+        let key = StateKey {
+            cluster: Arc::clone(cluster),
+            id: Arc::clone(&id),
+        };
         if let Some(found) = rules.by_id.get(&key) {
             return Arc::clone(found);
         }

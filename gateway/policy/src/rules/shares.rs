@@ -4,39 +4,49 @@ use std::sync::Arc;
 
 use super::spec::SendSpec;
 
-/// See the module; empty for a rule that sends nobody anywhere.
+/// The subsets of a rule's `sendTo`; empty for a rule without one.
 #[derive(Debug)]
 pub(super) struct Shares {
-    /// Each with the sum of the weights up to and with its own.
-    ends: Box<[(u64, Arc<str>)]>,
+    ranges: Box<[SubsetRange]>,
+}
+
+/// A subset and its part of the total weight, which begins where the previous part ends.
+#[derive(Debug)]
+struct SubsetRange {
+    /// The sum of the weights up to and including its own.
+    end: u64,
+    subset: Arc<str>,
 }
 
 impl Shares {
     pub(super) fn new(spec: &[SendSpec]) -> Self {
         let mut end = 0;
-        let ends = spec.iter().map(|send| {
+        let ranges = spec.iter().map(|send| {
             end += u64::from(send.weight.get());
-            (end, Arc::from(send.subset.as_str()))
+            SubsetRange {
+                end,
+                subset: Arc::from(send.subset.as_str()),
+            }
         });
         Shares {
-            ends: ends.collect(),
+            ranges: ranges.collect(),
         }
     }
 
     pub(super) fn subsets(&self) -> impl Iterator<Item = &str> {
-        self.ends.iter().map(|(_, subset)| &**subset)
+        self.ranges.iter().map(|range| &*range.subset)
     }
 
     /// One of the subsets, by random bits.
     pub(super) fn draw(&self, noise: u64) -> Option<&Arc<str>> {
-        let (all, last) = self.ends.last()?;
-        if self.ends.len() == 1 {
-            return Some(last);
+        let last = self.ranges.last()?;
+        if self.ranges.len() == 1 {
+            return Some(&last.subset);
         }
-        // The low bits jitter waits already.
-        let at = (noise >> 16) % all;
-        let found = self.ends.iter().find(|(end, _)| at < *end);
-        found.map(|(_, subset)| subset)
+        // The low bits are already used for the jitter of retry delays.
+        let at = (noise >> 16) % last.end;
+        let found = self.ranges.iter().find(|range| at < range.end);
+        found.map(|range| &range.subset)
     }
 }
 

@@ -60,11 +60,12 @@ impl Pending {
                 Acquired::Now(permit) => permit,
                 Acquired::Queued(turn) => return Ok(self.wait_for(Wait::Permit(turn))),
             };
-            self.admission.add(if claim.is_second {
+            let ticket = if claim.is_second {
                 Ticket::uncounted(&claim.rule, claim.is_long_running, permit)
             } else {
                 Ticket::new(&claim.rule, claim.is_long_running, permit)
-            });
+            };
+            self.admission.add(ticket);
         }
         Ok(Entry::Admitted(self.admission))
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use sluice_core::runtime::clock;
 
-use super::{Action, Manual, Target, log};
+use super::{Action, Manual, Record, Target, log};
 use crate::breakers::{BreakerFilter, BreakerRow, BreakerTerms, Heartbeats, Targets};
 
 /// How long a breaker outlives its rule or cluster. The file may be partly written, or another
@@ -68,20 +68,20 @@ impl Manual {
     pub(super) fn close_orphans(&self, now: Instant, mut exists: impl FnMut(Target, &str) -> bool) {
         let mut state = self.state.lock();
         let wall = clock::wall();
-        let open = state.records.iter().filter(|it| {
-            matches!(it.scope, Target::Rule | Target::Cluster) && it.phase(wall).is_some()
+        let open = state.records.iter().filter(|record| {
+            matches!(record.scope, Target::Rule | Target::Cluster) && record.phase(wall).is_some()
         });
-        let open: Vec<_> = open.map(|it| (it.scope, it.name.clone())).collect();
+        let open: Vec<_> = open.map(Record::id).collect();
         let known = std::mem::take(&mut state.orphan_after);
-        for key in open {
-            let scope = key.0;
-            let name = key.1.as_str();
+        for id in open {
+            let scope = id.scope;
+            let name = id.name.as_str();
             if exists(scope, name) {
                 continue;
             }
-            let after = known.get(&key).copied().unwrap_or(now + ORPHAN_GRACE);
+            let after = known.get(&id).copied().unwrap_or(now + ORPHAN_GRACE);
             if now < after {
-                state.orphan_after.insert(key, after);
+                state.orphan_after.insert(id, after);
                 continue;
             }
             let reason = format!("the {} was removed", scope.as_str());

@@ -68,14 +68,27 @@ struct Entering<'a> {
     admission: Admission,
     is_last_rule: bool,
     can_delay: bool,
-    /// The longest time until a token is due, and its rule.
-    delay: Option<(Duration, &'a Rule)>,
+    /// The delay of the token that is due last.
+    delay: Option<TokenDelay<'a>>,
     tokens: Vec<Token>,
     /// The enforced rules with a `share`, whose limits must not count the request again.
-    shares: Vec<(&'a Rule, Verbs)>,
+    shares: Vec<CountedShare<'a>>,
     turn: Option<Turn>,
     /// The permits to take after the wait.
     later: Vec<Claim>,
+}
+
+/// The time until the token of a rule is due.
+#[derive(Clone, Copy)]
+struct TokenDelay<'a> {
+    delay: Duration,
+    rule: &'a Rule,
+}
+
+/// A rule with a `share`, and the verbs under which it has counted the request.
+struct CountedShare<'a> {
+    rule: &'a Rule,
+    verbs: Verbs,
 }
 
 impl<'a> Entering<'a> {
@@ -111,7 +124,7 @@ impl<'a> Entering<'a> {
                 self.admission.decide(&rule.state);
             }
             if rule.counts.is_share && !self.is_last_rule {
-                self.shares.push((rule, verbs));
+                self.shares.push(CountedShare { rule, verbs });
             }
             is_exempt &= rule.continues || rule.is_exempt();
         }
@@ -130,7 +143,7 @@ impl<'a> Entering<'a> {
         if let Some(turn) = self.turn {
             return Ok(pending.wait_for(Wait::Permit(turn)));
         }
-        let Some((delay, rule)) = self.delay else {
+        let Some(TokenDelay { delay, rule }) = self.delay else {
             return pending.advance(self.now);
         };
         let Some(waiter) = input.counters.start_wait(&rule.state) else {
@@ -154,10 +167,10 @@ impl<'a> Entering<'a> {
             return rule.check_ban(input).map(|()| false);
         }
         let mut is_counted = false;
-        for (earlier, counted) in &self.shares {
-            if Arc::ptr_eq(&earlier.counts, &rule.counts) {
+        for earlier in &self.shares {
+            if Arc::ptr_eq(&earlier.rule.counts, &rule.counts) {
                 is_counted = true;
-                verbs = verbs.without(*counted);
+                verbs = verbs.without(earlier.verbs);
             }
         }
         let mut input = input.under(verbs);
@@ -289,8 +302,8 @@ impl<'a> Entering<'a> {
         if !delay.is_zero() {
             if rule.mode != Mode::Enforce {
                 self.admission.observe_wait(&rule.state, delay);
-            } else if self.delay.is_none_or(|(longest, _)| longest < delay) {
-                self.delay = Some((delay, rule));
+            } else if self.delay.is_none_or(|longest| longest.delay < delay) {
+                self.delay = Some(TokenDelay { delay, rule });
             }
         }
         // An observing rule counts as it would if it were enforced, when no later rule would apply.
