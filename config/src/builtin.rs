@@ -66,7 +66,7 @@ impl Builtin {
 
 fn is_version(label: &str) -> bool {
     let number = label.strip_prefix('v');
-    number.is_some_and(|it| it.starts_with(|c: char| c.is_ascii_digit()))
+    number.is_some_and(|number| number.starts_with(|c: char| c.is_ascii_digit()))
 }
 
 /// Splits `resource[.group][/subresource]`.
@@ -84,10 +84,10 @@ fn split(text: &str) -> (&str, Option<&str>, Option<&str>) {
 /// Whether `text` is the correct name of a built-in resource or subresource.
 fn is_builtin(text: &str) -> bool {
     let (resource, group, subresource) = split(text);
-    BUILTINS.iter().any(|it| {
-        (resource == "*" || resource == it.plural)
-            && group.is_none_or(|group| group == it.group)
-            && subresource.is_none_or(|name| it.subresources.contains(&name))
+    BUILTINS.iter().any(|builtin| {
+        (resource == "*" || resource == builtin.plural)
+            && group.is_none_or(|group| group == builtin.group)
+            && subresource.is_none_or(|name| builtin.subresources.contains(&name))
     })
 }
 
@@ -101,34 +101,38 @@ pub fn correction(text: &str) -> Option<String> {
     let text = text.to_ascii_lowercase();
     let (resource, group, subresource) = split(&text);
     let by_alias = || {
-        let it = BUILTINS.iter().find(|it| {
-            it.matches_name(resource) && group.is_none_or(|group| it.matches_group(group))
+        let builtin = BUILTINS.iter().find(|builtin| {
+            builtin.matches_name(resource) && group.is_none_or(|group| builtin.matches_group(group))
         })?;
         let subresource = match subresource {
-            Some(name) => Some(nearest(name, it.subresources.iter().copied())?),
+            Some(name) => Some(nearest(name, builtin.subresources.iter().copied())?),
             None => None,
         };
-        Some(it.canonical_name(group.is_some(), subresource))
+        Some(builtin.canonical_name(group.is_some(), subresource))
     };
     let by_path = || {
         let (group, resource) = text.rsplit_once('/')?;
-        let it = BUILTINS
-            .iter()
-            .find(|it| (resource == "*" || it.matches_name(resource)) && it.matches_group(group))?;
+        let builtin = BUILTINS.iter().find(|builtin| {
+            (resource == "*" || builtin.matches_name(resource)) && builtin.matches_group(group)
+        })?;
         Some(match resource {
-            "*" => format!("*.{}", it.group),
-            _ => it.canonical_name(true, None),
+            "*" => format!("*.{}", builtin.group),
+            _ => builtin.canonical_name(true, None),
         })
     };
     by_alias().or_else(by_path)
 }
 
-type Entry<'a> = (&'a RateRule, &'a Located<Term<ResourceName>>);
+/// One entry of a rule's `resources`.
+struct Entry<'a> {
+    rule: &'a RateRule,
+    term: &'a Located<Term<ResourceName>>,
+}
 
 fn entries(rates: &RateRules) -> impl Iterator<Item = Entry<'_>> {
     rates.spec.rules.iter().flat_map(|rule| {
         let terms = rule.matches.resources.iter().flat_map(|list| list.iter());
-        terms.map(move |term| (rule, term))
+        terms.map(move |term| Entry { rule, term })
     })
 }
 
@@ -136,7 +140,7 @@ fn entries(rates: &RateRules) -> impl Iterator<Item = Entry<'_>> {
 pub(crate) fn warnings(all: &[Sourced<RateRules>]) -> Vec<Diagnostic> {
     let mut found = Vec::new();
     for rates in all {
-        for (_, term) in entries(rates) {
+        for Entry { term, .. } in entries(rates) {
             let written = term.pattern.to_string();
             if let Some(correct) = correction(&written) {
                 let message = format!("resource `{written}` matches no built-in resource");
@@ -161,7 +165,7 @@ impl RuleSet {
             if !["*", cluster].contains(&rates.spec.cluster.as_str()) {
                 continue;
             }
-            for (rule, term) in entries(rates).filter(|(rule, _)| rule.mode != Mode::Off) {
+            for Entry { rule, term } in entries(rates).filter(|it| it.rule.mode != Mode::Off) {
                 let text = term.pattern.to_string();
                 if !is_builtin(&text) && correction(&text).is_none() {
                     let id = format!("{}/{}", *rates.metadata.name, *rule.name);
@@ -220,9 +224,9 @@ mod tests {
             BUILTINS.len(),
             include_str!("builtin.txt").lines().count() - 1
         );
-        for it in BUILTINS.iter() {
-            assert_eq!(correction(it.plural), None);
-            assert_eq!(correction(&it.canonical_name(true, None)), None);
+        for builtin in BUILTINS.iter() {
+            assert_eq!(correction(builtin.plural), None);
+            assert_eq!(correction(&builtin.canonical_name(true, None)), None);
         }
         for text in [
             "*",

@@ -53,9 +53,9 @@ fn default_reauthenticate() -> bool {
 /// Fills in [`TokenReview::cache_ttl`].
 fn token_review<'de, D: Deserializer<'de>>(from: D) -> Result<Option<TokenReview>, D::Error> {
     let review = Option::<TokenReview>::deserialize(from)?;
-    Ok(review.map(|it| TokenReview {
-        cache_ttl: it.configured_cache_ttl.unwrap_or(it.cache_ttl),
-        ..it
+    Ok(review.map(|review| TokenReview {
+        cache_ttl: review.configured_cache_ttl.unwrap_or(review.cache_ttl),
+        ..review
     }))
 }
 

@@ -42,10 +42,11 @@ fn without_passwords(text: &str) -> String {
         let Some((scheme, rest)) = word.split_once("://") else {
             return word.to_owned();
         };
-        let parameters = rest.split('&').map(|it| match it.split_once("password=") {
+        let mask_parameter = |parameter: &str| match parameter.split_once("password=") {
             Some((start, secret)) => format!("{start}password={}", stars(secret)),
-            None => it.to_owned(),
-        });
+            None => parameter.to_owned(),
+        };
+        let parameters = rest.split('&').map(mask_parameter);
         let rest = parameters.collect::<Vec<_>>().join("&");
         let credentials = rest.rsplit_once('@');
         match credentials.and_then(|(start, host)| Some((start.split_once(':')?, host))) {

@@ -132,11 +132,11 @@ pub fn load_last_good_rules(process: &Sourced<GatewayConfig>) -> Result<RuleSet,
     let mut errors = Vec::new();
     validate::together(process, &rules, &mut errors);
     let missing = std::mem::take(&mut rules.missing_files);
-    for (cluster, error) in &missing {
-        rules.set_unavailable(cluster, &error.to_string());
+    for file in &missing {
+        rules.set_unavailable(&file.cluster, &file.error.to_string());
     }
     if rules.clusters.is_empty() && process.api.is_none() {
-        errors.extend(missing.into_iter().map(|(_, error)| error));
+        errors.extend(missing.into_iter().map(|file| file.error));
     }
     Diagnostics::into_result(errors)?;
     Ok(rules)

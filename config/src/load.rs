@@ -94,8 +94,8 @@ pub struct RuleSet {
     /// are not in `clusters`.
     #[doc(hidden)]
     pub unavailable: Vec<(Sourced<UpstreamCluster>, String)>,
-    /// With [`Clusters::Saved`], each missing file and the cluster that needs it.
-    pub(crate) missing_files: Vec<(String, Diagnostic)>,
+    /// With [`Clusters::Saved`], the files that clusters need and that are missing.
+    pub(crate) missing_files: Vec<MissingFile>,
     /// The rule files as they were read.
     pub(crate) sources: Vec<Arc<Source>>,
     nulls: Vec<Diagnostic>,
@@ -103,6 +103,13 @@ pub struct RuleSet {
     pub(crate) has_global_limits: bool,
     /// The directory whose files may treat `local` as an upstream cluster.
     pub(crate) upstream_dir: Option<PathBuf>,
+}
+
+/// A file that a cluster of the last known good rules needs, and that cannot be read.
+#[derive(Clone, Debug)]
+pub(crate) struct MissingFile {
+    pub(crate) cluster: String,
+    pub(crate) error: Diagnostic,
 }
 
 impl RuleSet {
@@ -120,9 +127,14 @@ impl RuleSet {
     pub fn local_addresses(&self) -> Option<Vec<SocketAddr>> {
         let mut clusters = self.clusters.iter();
         let local = clusters.find(|it| *it.metadata.name == validate::LOCAL_CLUSTER)?;
-        let addresses = local.spec.endpoints.iter().map(|it| {
-            let ip = it.url.host().parse().ok().filter(IpAddr::is_loopback)?;
-            Some(SocketAddr::new(ip, it.url.port()))
+        let addresses = local.spec.endpoints.iter().map(|endpoint| {
+            let ip = endpoint
+                .url
+                .host()
+                .parse()
+                .ok()
+                .filter(IpAddr::is_loopback)?;
+            Some(SocketAddr::new(ip, endpoint.url.port()))
         });
         addresses.collect()
     }
@@ -386,10 +398,10 @@ pub(crate) fn rules_of(
     let mut collect = |mut paths: Paths<'_>, cluster: &str, errors: &mut Vec<Diagnostic>| {
         named.append(&mut paths.seen);
         if clusters == Clusters::Saved && cluster != "*" {
-            let missing = paths
-                .errors
-                .into_iter()
-                .map(|error| (cluster.to_owned(), error));
+            let missing = paths.errors.into_iter().map(|error| MissingFile {
+                cluster: cluster.to_owned(),
+                error,
+            });
             rules.missing_files.extend(missing);
         } else {
             errors.append(&mut paths.errors);

@@ -38,7 +38,7 @@ pub(super) fn translate(
         .iter()
         .flat_map(|list| list.iter())
         .any(|endpoint| endpoint.url.scheme() == Scheme::Https);
-    let tls = has_https.then(|| upstream_tls(client_config, (name, client_config_at), findings));
+    let tls = has_https.then(|| upstream_tls(client_config, name, client_config_at, findings));
     let spec = ClusterSpec {
         hosts: hosts(name, secure_serving, findings),
         default: Located::without_position(false),
@@ -131,7 +131,8 @@ fn endpoints(
 
 fn upstream_tls(
     client_config: &ClientConfig,
-    (name, at): (&Located<String>, Position),
+    name: &Located<String>,
+    at: Position,
     findings: &mut Findings<'_>,
 ) -> Option<UpstreamTls> {
     let is_insecure = client_config.insecure.as_ref().filter(|it| it.value);

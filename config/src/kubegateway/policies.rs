@@ -232,6 +232,14 @@ enum Destination {
     Unavailable,
 }
 
+/// What a policy does with the requests that its rules match.
+struct Handling<'a> {
+    limit: &'a Limit,
+    /// The name under which the rules of one schema count together.
+    share: Option<String>,
+    to: &'a Destination,
+}
+
 struct RuleBuilder<'a> {
     rules: &'a mut Vec<RateRule>,
     subsets: &'a mut Vec<Subset>,
@@ -265,7 +273,12 @@ impl RuleBuilder<'_> {
             for (name, matches) in matches(&name, rule, findings) {
                 let share = schema.map(|schema| share_name(schema));
                 if let Some(limit) = &limit {
-                    self.push((name, matches), (limit, share, &to), rule.at, findings);
+                    let handling = Handling {
+                        limit,
+                        share,
+                        to: &to,
+                    };
+                    self.push(name, matches, handling, rule.at, findings);
                 }
             }
         }
@@ -337,11 +350,13 @@ impl RuleBuilder<'_> {
 
     fn push(
         &mut self,
-        (name, matches): (String, Match),
-        (limit, share, to): (&Limit, Option<String>, &Destination),
+        name: String,
+        matches: Match,
+        handling: Handling<'_>,
         at: Position,
         findings: &mut Findings<'_>,
     ) {
+        let Handling { limit, share, to } = handling;
         if self.rules.iter().any(|it| covers(&it.matches, &matches)) {
             let message = format!("{name} is omitted: earlier rules match all its requests");
             findings.difference(at, message, "KubeGateway never reaches it either");

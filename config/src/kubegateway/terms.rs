@@ -16,11 +16,18 @@ const PRODUCT_MAX: usize = 4096;
 
 pub(super) type MatchList<T> = Option<Located<Terms<T>>>;
 
+/// One entry of a list, without the `-` that inverts it.
+#[derive(Debug)]
+struct Entry<'a> {
+    text: &'a str,
+    at: Position,
+}
+
 /// A list's entries, split into included and excluded ones.
 #[derive(Debug, Default)]
 struct SplitList<'a> {
-    included: Vec<(&'a str, Position)>,
-    excluded: Vec<(&'a str, Position)>,
+    included: Vec<Entry<'a>>,
+    excluded: Vec<Entry<'a>>,
     at: Position,
 }
 
@@ -31,16 +38,18 @@ impl<'a> SplitList<'a> {
             ..SplitList::default()
         };
         for entry in list.iter() {
-            match entry.strip_prefix('-') {
-                Some(bare) => halves.excluded.push((bare, entry.at)),
-                None => halves.included.push((entry.as_str(), entry.at)),
+            let text = entry.as_str();
+            let at = entry.at;
+            match text.strip_prefix('-') {
+                Some(text) => halves.excluded.push(Entry { text, at }),
+                None => halves.included.push(Entry { text, at }),
             }
         }
         halves
     }
 
     fn has_wildcard(&self) -> bool {
-        self.included.iter().any(|(text, _)| *text == "*")
+        self.included.iter().any(|entry| entry.text == "*")
     }
 
     /// Whether the list matches everything.
@@ -50,7 +59,7 @@ impl<'a> SplitList<'a> {
 
     /// Reports where inverted entries behave differently from KubeGateway.
     fn report_inverted(&self, field: &str, findings: &mut Findings<'_>) {
-        let Some((_, at)) = self.excluded.first() else {
+        let Some(Entry { at, .. }) = self.excluded.first() else {
             return;
         };
         let why = if !self.included.is_empty() {
@@ -61,7 +70,7 @@ impl<'a> SplitList<'a> {
             "KubeGateway still matches a user who has any other group"
         } else if field == "nonResourceURLs" {
             "KubeGateway ignores them"
-        } else if self.excluded.iter().any(|(text, _)| text.contains('*')) {
+        } else if self.excluded.iter().any(|entry| entry.text.contains('*')) {
             "KubeGateway treats a star in them literally"
         } else {
             return;
@@ -77,7 +86,7 @@ pub(super) fn globs(field: &str, list: &Texts, findings: &mut Findings<'_>) -> M
     let halves = SplitList::of(list);
     halves.report_inverted(field, findings);
     let has_stars = matches!(field, "users" | "nonResourceURLs");
-    for (text, at) in halves.included.iter().chain(&halves.excluded) {
+    for Entry { text, at } in halves.included.iter().chain(&halves.excluded) {
         if text.is_empty() && field != "resourceNames" {
             let message = format!("an empty entry of {field} matches nothing");
             findings.error(*at, message, "remove it");
@@ -99,7 +108,7 @@ pub(super) fn globs(field: &str, list: &Texts, findings: &mut Findings<'_>) -> M
     let mut terms = Vec::new();
     let drops_star = halves.has_wildcard() && !halves.excluded.is_empty();
     for (excludes, half) in [(false, &halves.included), (true, &halves.excluded)] {
-        for (text, at) in half {
+        for Entry { text, at } in half {
             if excludes || !drops_star {
                 terms.extend(term(excludes, text, *at, findings));
             }
@@ -156,7 +165,7 @@ pub(super) fn verbs(list: &Texts, rule: Position, findings: &mut Findings<'_>) -
     let drops_star = halves.has_wildcard();
     let mut terms: Terms<VerbName> = Vec::new();
     for (excludes, half) in [(false, &halves.included), (true, &halves.excluded)] {
-        for (text, at) in half {
+        for Entry { text, at } in half {
             if excludes || !drops_star {
                 terms.extend(term(excludes, text, *at, findings));
             }
@@ -204,10 +213,10 @@ pub(super) fn resources(
         return None;
     }
     let mut terms = included(&groups, &resources, findings);
-    for (text, at) in &resources.excluded {
+    for Entry { text, at } in &resources.excluded {
         terms.extend(resource(true, text, &Part::Any, *at, findings));
     }
-    for (text, at) in &groups.excluded {
+    for Entry { text, at } in &groups.excluded {
         let excluded = group(text, *at, findings);
         terms.extend(excluded.and_then(|it| resource(true, "*", &it, *at, findings)));
     }
@@ -225,13 +234,16 @@ fn included(
     } else {
         let groups = groups.included.iter();
         groups
-            .filter_map(|(text, at)| group(text, *at, findings))
+            .filter_map(|entry| group(entry.text, entry.at, findings))
             .collect()
     };
     let has_wildcard = resources.has_wildcard() || resources.included.is_empty();
     let has_excluded = !(groups.excluded.is_empty() && resources.excluded.is_empty());
-    let every = [("*", resources.at)];
-    let texts: &[(&str, Position)] = if has_wildcard {
+    let every = [Entry {
+        text: "*",
+        at: resources.at,
+    }];
+    let entries: &[Entry<'_>] = if has_wildcard {
         &every
     } else {
         &resources.included
@@ -242,7 +254,7 @@ fn included(
         if *group == Part::Any && has_wildcard && has_excluded {
             continue;
         }
-        for (text, at) in texts {
+        for Entry { text, at } in entries {
             terms.extend(resource(false, text, group, *at, findings));
         }
     }

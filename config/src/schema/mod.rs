@@ -69,9 +69,9 @@ pub fn schema_of_any_kind() -> Value {
 
 /// Without references, so that each key has a node of its own for its description.
 fn derived<T: JsonSchema>() -> Value {
-    let settings = SchemaSettings::draft07().with(|it| {
-        it.inline_subschemas = true;
-        it.meta_schema = None;
+    let settings = SchemaSettings::draft07().with(|settings| {
+        settings.inline_subschemas = true;
+        settings.meta_schema = None;
     });
     let generator = settings.into_generator();
     generator.into_root_schema_for::<T>().to_value()

@@ -21,9 +21,10 @@ pub(crate) fn warnings(all: &[Sourced<RateRules>]) -> Vec<Diagnostic> {
             if rule.mode != Mode::Enforce || rule.is_continuing() {
                 continue;
             }
+            let sourced = RuleWithSource { owner: rates, rule };
             match rule.refuse {
-                Some(_) => warnings.extend(warning(&deciding, (rates, rule))),
-                None => deciding.push((rates, rule)),
+                Some(_) => warnings.extend(warning(&deciding, sourced)),
+                None => deciding.push(sourced),
             }
         }
     }
@@ -32,16 +33,16 @@ pub(crate) fn warnings(all: &[Sourced<RateRules>]) -> Vec<Diagnostic> {
 
 fn warning(earlier: &[RuleWithSource<'_>], ban: RuleWithSource<'_>) -> Option<Diagnostic> {
     let mut hiding = earlier.iter().filter(|rule| hides(**rule, ban));
-    let (owner, rule) = hiding.next()?;
+    let RuleWithSource { owner, rule } = hiding.next()?;
     let others = match hiding.count() {
         0 => String::new(),
         count => format!(", as can {count} more"),
     };
     let message = format!(
         "rule `{}` can admit requests that `{}` of `{}` refuses{others}",
-        *rule.name, *ban.1.name, *ban.0.metadata.name
+        *rule.name, *ban.rule.name, *ban.owner.metadata.name
     );
-    let place = format!("{}:{}", ban.0.file().display(), ban.1.name.at.line);
+    let place = format!("{}:{}", ban.owner.file().display(), ban.rule.name.at.line);
     let help = if *rule.exempt {
         format!("put it after {place}, or exclude its requests there")
     } else {
@@ -50,14 +51,16 @@ fn warning(earlier: &[RuleWithSource<'_>], ban: RuleWithSource<'_>) -> Option<Di
     Some(owner.source.diagnostic(rule.name.at, message, Some(help)))
 }
 
-fn hides((owner, rule): RuleWithSource<'_>, (ban_owner, ban): RuleWithSource<'_>) -> bool {
-    let clusters = (owner.spec.cluster.as_str(), ban_owner.spec.cluster.as_str());
+fn hides(earlier: RuleWithSource<'_>, ban: RuleWithSource<'_>) -> bool {
+    let cluster = earlier.owner.spec.cluster.as_str();
+    let ban_cluster = ban.owner.spec.cluster.as_str();
     // Within one object, these are the ways to write an exception and an allow list.
     let is_intended = || {
-        std::ptr::eq(owner, ban_owner) && (*rule.exempt || covers(&ban.matches, &Match::default()))
+        std::ptr::eq(earlier.owner, ban.owner)
+            && (*earlier.rule.exempt || covers(&ban.rule.matches, &Match::default()))
     };
-    (clusters.0 == clusters.1 || clusters.0 == "*" || clusters.1 == "*")
-        && overlap(&rule.matches, &ban.matches)
+    (cluster == ban_cluster || cluster == "*" || ban_cluster == "*")
+        && overlap(&earlier.rule.matches, &ban.rule.matches)
         && !is_intended()
 }
 
@@ -173,7 +176,9 @@ impl Intersects for Glob {
     fn intersects(&self, other: &Self) -> bool {
         fn ends(glob: &Glob) -> Option<(&str, &str)> {
             let text = glob.as_str();
-            Some((text.split_once('*')?.0, text.rsplit_once('*')?.1))
+            let (head, _) = text.split_once('*')?;
+            let (_, tail) = text.rsplit_once('*')?;
+            Some((head, tail))
         }
         match (ends(self), ends(other)) {
             (None, None) => self == other,

@@ -210,9 +210,9 @@ fn check_window(schedule: &ChangeWindow, report: &mut Report<'_>) {
     }
     for field in schedule.fields.iter() {
         let is_valid = if field.contains('.') {
-            let is_key = |it: &str| {
-                !it.is_empty()
-                    && it
+            let is_key = |key: &str| {
+                !key.is_empty()
+                    && key
                         .chars()
                         .all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
             };

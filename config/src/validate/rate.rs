@@ -101,11 +101,14 @@ fn check_continue(rule: &RateRule, report: &mut Report<'_>) {
     let Some(continues) = &rule.continues else {
         return;
     };
-    let problem = match **continues {
-        true if *rule.exempt => "is exempt from later rules, so it cannot continue",
-        true if rule.refuse.is_some() => "refuses its requests, so it cannot continue",
-        false if rule.only_routes() => "has only `sendTo`, so it always continues",
-        _ => return,
+    let problem = if continues.value && *rule.exempt {
+        "is exempt from later rules, so it cannot continue"
+    } else if continues.value && rule.refuse.is_some() {
+        "refuses its requests, so it cannot continue"
+    } else if !continues.value && rule.only_routes() {
+        "has only `sendTo`, so it always continues"
+    } else {
+        return;
     };
     let message = format!("rule `{}` {problem}", *rule.name);
     report.error(continues.at, message, "remove `continue`");
@@ -201,18 +204,18 @@ fn check_subsets(rates: &Sourced<RateRules>, rules: &RuleSet, report: &mut Repor
             report.error(subset.at, message, "remove it");
             continue;
         }
-        let targets = rules.clusters.iter().filter(|it| {
-            matches!(cluster.as_str(), "*") || it.metadata.name.as_str() == cluster.as_str()
+        let targets = rules.clusters.iter().filter(|target| {
+            matches!(cluster.as_str(), "*") || target.metadata.name.as_str() == cluster.as_str()
         });
-        // A rule for all clusters asks nothing of the embedded API server.
-        for it in targets.filter(|it| *it.metadata.name != LOCAL_CLUSTER) {
-            let mut names = it.spec.subsets.iter().map(|it| it.name.as_str());
+        // A rule for all clusters does not require the subset of the embedded API server.
+        for target in targets.filter(|it| *it.metadata.name != LOCAL_CLUSTER) {
+            let mut names = target.spec.subsets.iter().map(|it| it.name.as_str());
             if names.any(|name| name == subset.as_str()) {
                 continue;
             }
-            let owner = &*it.metadata.name;
+            let owner = &*target.metadata.name;
             let message = format!("cluster `{owner}` has no subset `{}`", **subset);
-            let names = it.spec.subsets.iter().map(|it| it.name.as_str());
+            let names = target.spec.subsets.iter().map(|it| it.name.as_str());
             let help = nearest(subset, names).map_or_else(
                 || "add it to `spec.subsets` of the cluster".to_owned(),
                 |near| format!("did you mean `{near}`?"),
@@ -352,8 +355,12 @@ fn check_match(matches: &Match, rule: &RateRule, report: &mut Report<'_>) {
         }
     }
     if let Some(verbs) = verbs {
-        let is_resources_only = resources.is_some() && non_resource_paths.is_none();
-        check_verbs(verbs, rule, (is_resources_only, is_paths_only), report);
+        let kinds = match (resources, non_resource_paths) {
+            (Some(_), None) => RequestKinds::Resources,
+            (None, Some(_)) => RequestKinds::Paths,
+            (Some(_), Some(_)) | (None, None) => RequestKinds::Both,
+        };
+        check_verbs(verbs, rule, kinds, report);
     }
 }
 
@@ -374,23 +381,33 @@ fn check_list_shape_verbs(
     }
 }
 
+/// Whether a rule matches requests for resources, for non-resource paths, or for both.
+#[derive(Clone, Copy)]
+enum RequestKinds {
+    Resources,
+    Paths,
+    Both,
+}
+
 /// Checks that a rule for only resources, or only paths, includes a verb that they can have.
 fn check_verbs(
     verbs: &Located<Terms<VerbName>>,
     rule: &RateRule,
-    (is_resources_only, is_paths_only): (bool, bool),
+    kinds: RequestKinds,
     report: &mut Report<'_>,
 ) {
     let mut included = verbs.iter().filter(|term| !term.excludes).peekable();
     if included.peek().is_none() {
         return;
     }
-    let kind = if is_resources_only && !included.any(|term| term.pattern.is_for_resources()) {
-        "resources"
-    } else if is_paths_only && !included.any(|term| term.pattern.is_for_paths()) {
-        "non-resource paths"
-    } else {
-        return;
+    let kind = match kinds {
+        RequestKinds::Resources if !included.any(|term| term.pattern.is_for_resources()) => {
+            "resources"
+        }
+        RequestKinds::Paths if !included.any(|term| term.pattern.is_for_paths()) => {
+            "non-resource paths"
+        }
+        RequestKinds::Resources | RequestKinds::Paths | RequestKinds::Both => return,
     };
     let message = format!(
         "rule `{}` can never match: no such verb on {kind}",

@@ -23,15 +23,17 @@ pub(super) fn check(all: &[Sourced<RateRules>], errors: &mut Vec<Diagnostic>) {
     for rates in all {
         for rule in rates.spec.rules.iter() {
             let shadowing = earlier.find_shadowing(rates, rule);
-            if let (Some((owner, shadowing)), true) = (shadowing, rule.mode != Mode::Off) {
+            if let Some(shadowing) = shadowing
+                && rule.mode != Mode::Off
+            {
                 let message = format!(
                     "rule `{}` can never match: `{}` of `{}` matches all its requests first",
-                    *rule.name, *shadowing.name, *owner.metadata.name
+                    *rule.name, *shadowing.rule.name, *shadowing.owner.metadata.name
                 );
                 let help = format!(
                     "put it before {}:{}, or make that one narrower",
-                    owner.file().display(),
-                    shadowing.name.at.line
+                    shadowing.owner.file().display(),
+                    shadowing.rule.name.at.line
                 );
                 Report::new(&rates.source, errors).error(rule.name.at, message, &help);
             }
@@ -42,7 +44,12 @@ pub(super) fn check(all: &[Sourced<RateRules>], errors: &mut Vec<Diagnostic>) {
     }
 }
 
-pub(super) type RuleWithSource<'a> = (&'a Sourced<RateRules>, &'a RateRule);
+/// A rule and the object that contains it.
+#[derive(Clone, Copy)]
+pub(super) struct RuleWithSource<'a> {
+    pub(super) owner: &'a Sourced<RateRules>,
+    pub(super) rule: &'a RateRule,
+}
 
 /// The number of match lists that [`indexed`] returns.
 const INDEXED_LISTS: usize = 5;
@@ -85,7 +92,7 @@ fn included(list: &List<Glob>) -> impl Iterator<Item = &str> {
 impl<'a> RuleIndex<'a> {
     fn add(&mut self, rates: &'a Sourced<RateRules>, rule: &'a RateRule) {
         let number = self.rules.len();
-        self.rules.push((rates, rule));
+        self.rules.push(RuleWithSource { owner: rates, rule });
         let lists = indexed(&rule.matches).into_iter().zip(&mut self.by_prefix);
         for (list, by_prefix) in lists {
             let mut is_indexed = false;
@@ -124,10 +131,10 @@ impl<'a> RuleIndex<'a> {
         candidates.sort_unstable();
         candidates.dedup();
         let mut candidates = candidates.into_iter().filter_map(|at| self.rules.get(at));
-        let shadowing = candidates.find(|(owner, candidate)| {
-            let cluster = owner.spec.cluster.as_str();
+        let shadowing = candidates.find(|candidate| {
+            let cluster = candidate.owner.spec.cluster.as_str();
             (cluster == "*" || cluster == rates.spec.cluster.as_str())
-                && covers(&candidate.matches, &rule.matches)
+                && covers(&candidate.rule.matches, &rule.matches)
         });
         shadowing.copied()
     }
@@ -152,7 +159,7 @@ pub(crate) fn covers(wide: &Match, narrow: &Match) -> bool {
         && list_covers(users, &narrow.users, Values::One)
         && list_covers(groups, &narrow.groups, Values::Many)
         && list_covers(verbs, &narrow.verbs, Values::One)
-        && targets_cover((resources, non_resource_paths), narrow)
+        && targets_cover(resources, non_resource_paths, narrow)
         && list_covers(namespaces, &narrow.namespaces, Values::One)
         && list_covers(names, &narrow.names, Values::One)
         && list_covers(user_agents, &narrow.user_agents, Values::One)
@@ -162,7 +169,7 @@ pub(super) type List<T> = Option<Located<Terms<T>>>;
 
 /// Compares resources and paths. A rule with neither list matches both kinds of request, and a rule
 /// with one list only that kind.
-fn targets_cover((resources, paths): (&List<ResourceName>, &List<Glob>), narrow: &Match) -> bool {
+fn targets_cover(resources: &List<ResourceName>, paths: &List<Glob>, narrow: &Match) -> bool {
     if resources.is_none() && paths.is_none() {
         return true;
     }
@@ -272,7 +279,7 @@ mod tests {
                     .find(|candidate| covers(&candidate.matches, &rule.matches));
                 let found = earlier
                     .find_shadowing(&rates, rule)
-                    .map(|(_, shadowing)| &shadowing.name);
+                    .map(|shadowing| &shadowing.rule.name);
                 assert_eq!(
                     found,
                     naive.map(|shadowing| &shadowing.name),
