@@ -64,6 +64,8 @@ impl<'a> FinalizerCheck<'a> {
         let content_type = headers.get(CONTENT_TYPE);
         let is_apply = content_type.is_some_and(|value| contains(value.as_bytes(), "apply-patch"));
         let has_any = |words: [&str; 2]| words.iter().any(|word| contains(body, word));
+        // An update or an apply removes a finalizer by leaving it out. Any other patch has to name
+        // the finalizers, or to replace or delete the metadata as a whole.
         let is_whole = is_apply || info.verb() == Verb::Update;
         let is_named = !is_whole && has_any(["\"finalizers\"", "/finalizers"]);
         let may_omit = is_whole || has_any(["\"/metadata\"", "\"$patch\""]);
@@ -93,6 +95,7 @@ impl<'a> FinalizerCheck<'a> {
         })
     }
 
+    /// Whether the body still lists `finalizer`; `None` if its finalizers cannot be read.
     fn keeps(&self, finalizer: &str) -> Option<bool> {
         if let Ok((_, message)) = wire::open(self.body) {
             let (_, metadata) = wire::find(message, METADATA)?;

@@ -42,7 +42,7 @@ pub struct EtcdSettings {
 }
 
 impl EtcdSettings {
-    /// Nobody is held back without a `quota`, which is in bytes.
+    /// No client is held back without a `quota`, which is in bytes.
     #[must_use]
     pub fn new(quota: Option<u64>, mode: Mode) -> Self {
         let mode = quota.map_or(Mode::Off, |_| mode);
@@ -141,6 +141,7 @@ impl EtcdWrite {
         let needs_reading = space.needs_early_reading();
         drop(space);
         if needs_reading {
+            // An idle policy ticks only once a second, and readings start after a tick.
             self.overload.loaded.notify_waiters();
         }
     }
@@ -162,9 +163,10 @@ impl Overload {
         if settings.quota.is_none() || self.aggregated.load().serves(info) {
             return None;
         }
-        // The user that rules see, or one tenant would get all users of its proxy held back.
+        // A hold follows the impersonated user, as rules do. Otherwise one tenant would get all
+        // users of its proxy held back.
         let lane = self.lane(info, caller.user, None);
-        // A pod is bound only once, and cannot start without that.
+        // A pod is bound only once, and cannot start without its binding.
         let is_spared = caller.is_exempt || info.subresource() == "binding";
         let writer = (lane == Lane::Workload && !is_spared).then_some(caller.user);
         let allowance = writer.map(|user| self.space.lock().reserve(&user.name, now));

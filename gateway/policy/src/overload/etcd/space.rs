@@ -17,11 +17,12 @@ const READ_EVERY: Duration = Duration::from_secs(30);
 const READ_EVERY_WHEN_ALERT: Duration = Duration::from_secs(10);
 /// After an early reading without growth, so that a nearly full file is not read all the time.
 const EARLY_READING_PAUSE: Duration = Duration::from_secs(2);
-/// Each reading is of a random member. So many miss one of three less than once in a hundred.
+/// Each reading is of a random member of etcd. This many readings miss a given member of three less
+/// than once in a hundred times.
 const READINGS_KEPT: usize = 12;
 /// Three members of unequal size show up to two rises, although none grows.
 const FALSE_RISES_MAX: usize = 2;
-/// An older size justifies holding nobody back.
+/// No client is held back because of a size that is older than this.
 const READING_TTL: Duration = Duration::from_secs(300);
 
 /// The time constant of all rates.
@@ -46,7 +47,8 @@ const BURST_SECONDS: f64 = 10.0;
 
 /// More than the nodes of the largest clusters, in about 2 MB.
 pub(super) const WRITERS_MAX: usize = 16_384;
-/// A client with less than one such part of the stored bytes is not the cause.
+/// The most clients that are held at once. A client that stores less than `1 / HELD_MAX` of all bytes
+/// is not the cause of the growth.
 const HELD_MAX: usize = 32;
 
 /// What a client's allowance means for one write.
@@ -120,7 +122,7 @@ pub(in crate::overload) struct Space {
     read_at: Option<Instant>,
     tried_at: Option<Instant>,
     is_reading: bool,
-    /// Somebody is held back, or a steep rise is not confirmed yet.
+    /// A client is held back, or a steep rise is not confirmed yet.
     is_alert: bool,
     early_pause: Duration,
     error: Option<String>,
@@ -170,12 +172,16 @@ impl Space {
         };
         let refill = hold.per_second * (now - hold.refilled_at).as_secs_f64();
         hold.balance = (hold.balance + refill).min(hold.per_second * BURST_SECONDS);
+        // The caller reads `now` before it takes the lock, so it can be older than that of another
+        // write. Moving back would refill the same time twice.
         hold.refilled_at = hold.refilled_at.max(now);
         if hold.balance <= 0.0 {
+            // This is the time until the balance is one byte, which admits the next write.
             let seconds = whole(((1.0 - hold.balance) / hold.per_second).ceil());
             return Allowance::Exceeded { seconds };
         }
-        // In advance, so that concurrent writes see each other.
+        // The size of a write is known only from its response. The client's previous write is
+        // charged in advance, so that concurrent writes do not all spend the same balance.
         let bytes = self.writers.get(client).map_or(0.0, |rate| rate.last_write);
         hold.balance -= bytes;
         Allowance::Reserved { bytes }
@@ -187,6 +193,7 @@ impl Space {
         if let Allowance::Reserved { bytes: reserved } = allowance
             && let Some(hold) = self.held.get_mut(client)
         {
+            // The real size replaces the estimate that `reserve` charged.
             hold.balance += reserved - bytes;
         }
         if let Some(rate) = self.writers.get_mut(client) {
@@ -194,6 +201,8 @@ impl Space {
         }
         if self.writers.len() >= WRITERS_MAX {
             Bound::Writers.hit(WRITERS_MAX);
+            // Only heavy writers can be held, so the half that has stored the least is forgotten.
+            // The key is about the bytes of the last minute, plus those since the last reading.
             let mut all = Vec::from_iter(self.writers.drain());
             all.sort_by_key(|(_, rate)| whole(rate.mean * RATE_SECONDS + rate.since_reading));
             self.writers.extend(all.into_iter().skip(WRITERS_MAX / 2));
@@ -223,6 +232,8 @@ impl Space {
     }
 
     pub(super) fn finish_reading(&mut self, size: Result<u64, String>, now: Instant) {
+        // Holds and rates rest on recent readings. Without one they are all dropped, and only the
+        // counters of rejections are kept.
         if self.read_at.is_some_and(|read| now >= read + READING_TTL) {
             let old = std::mem::replace(self, Space::new(self.settings));
             self.rejected = old.rejected;
@@ -231,7 +242,7 @@ impl Space {
         self.is_reading = false;
         self.tried_at = Some(now);
         self.early_pause = match size {
-            // An apiserver that keeps failing must not be asked more often for it.
+            // Writes must not make the gateway call a failing apiserver more often.
             Err(_) if self.error.is_some() => READ_EVERY_WHEN_ALERT,
             Ok(size) if Some(size) <= self.size && self.needs_early_reading() => {
                 EARLY_READING_PAUSE
@@ -248,14 +259,19 @@ impl Space {
         let rise = size.saturating_sub(self.size.unwrap_or(size)) as f64 / seconds;
         self.readings.truncate(READINGS_KEPT - 1);
         self.readings.push_front(Reading { size, rise });
+        // The members of etcd differ in size, and each reading is of a random one. Taking the
+        // largest keeps the size from jumping between them.
         self.size = self.readings.iter().map(|reading| reading.size).max();
 
+        // Members of unequal size can explain the `FALSE_RISES_MAX` steepest rises, so this rise
+        // counts as growth only up to the next steepest.
         let mut rises = Vec::from_iter(self.readings.iter().map(|reading| reading.rise));
         rises.sort_by(|a, b| b.total_cmp(a));
         let confirmed = rises.get(FALSE_RISES_MAX).unwrap_or(&0.0).min(rise);
         self.growth.add(confirmed * seconds);
         self.growth.update(seconds);
         self.stored.update(seconds);
+        // This also updates the rate of every writer, which `update_holds` relies on.
         self.writers.retain(|_, rate| rate.update(seconds) >= 1.0);
 
         let settings = self.settings.filter(|settings| settings.mode != Mode::Off);
@@ -263,24 +279,35 @@ impl Space {
             (Some(quota), Some(free)) => self.update_holds(quota as f64, free, rise, now),
             _ => self.held.clear(),
         }
+        // A dangerous rise that is not confirmed yet makes readings more frequent, so that a real
+        // flood is confirmed sooner.
         rises.retain(|rise| self.free().is_some_and(|free| rise * DANGER_SECONDS > free));
         self.is_alert = !self.held.is_empty() || (1..=FALSE_RISES_MAX).contains(&rises.len());
     }
 
+    /// Starts, renews and ends holds. `rise` is that of the newest reading, confirmed or not. Sizes
+    /// are in bytes, and rates in bytes per second.
     fn update_holds(&mut self, quota: f64, free: f64, rise: f64, now: Instant) {
+        // A writer that would need more than a day to fill the whole quota is never the danger.
         let harmless = quota / DAY_SECONDS;
-        // A single large write is no rate.
+        // One large write is not a flood, so the last write's part of the mean is left out.
         let is_heavy = |rate: &Rate| rate.mean - rate.last_write / RATE_SECONDS > harmless;
         let mut heavy = Vec::from_iter(self.writers.iter().filter(|(_, rate)| is_heavy(rate)));
         let share_min = self.stored.mean / HELD_MAX as f64;
+        // A held client stays in the list however small its share is, so that its writes still
+        // count towards explaining the growth.
         heavy.retain(|(name, rate)| rate.mean >= share_min || self.held.contains_key(*name));
         let explained = heavy.iter().map(|(_, rate)| rate.newest).sum::<f64>() * EXPLAINED_FACTOR;
-        // Also the mean, or the last seconds of another writer's flood would look explained.
+        // Growth that these writers cannot explain, as from a writer that bypasses the gateway,
+        // neither starts nor prolongs a hold. The mean growth has to be explained too, or the last
+        // seconds of such a writer's flood would be blamed on them.
         let is_explained = rise.max(self.growth.mean) <= explained;
         heavy.retain(|(name, _)| !self.held.contains_key(*name));
         heavy.sort_by(|(_, a), (_, b)| b.mean.total_cmp(&a.mean));
 
-        // The heaviest first, until the rest is no danger.
+        // The heaviest writers are held first, until the rest would not fill etcd soon. The
+        // confirmed growth caps their rate, because writes that reuse compacted space do not
+        // enlarge the file.
         let mut rest: f64 = heavy.iter().map(|(_, rate)| rate.mean).sum();
         for (name, rate) in heavy.into_iter().take(HELD_MAX - self.held.len()) {
             if !is_explained || rest.min(self.growth.newest) * DANGER_SECONDS <= free {
@@ -298,6 +325,9 @@ impl Space {
             self.held.insert(name.clone(), hold);
         }
 
+        // Both allowances shrink with the free space, so that a flood slows down before it reaches
+        // the quota. Under the strict one, a repaired client stores as much as one that still
+        // floods. The larger allowance of a trial tells them apart.
         let clients = self.held.len() as f64;
         let reserve = quota * (1.0 - CEILING);
         let strict = ((free - reserve) / HISTORY_SECONDS).max(free / DAY_SECONDS) / clients;
@@ -305,13 +335,18 @@ impl Space {
         self.held.retain(|name, hold| {
             let rate = self.writers.get(name).copied().filter(is_heavy);
             let rate = rate.unwrap_or_default().mean;
+            // The first period after a blame is strict, and the later ones are a trial.
             let mut periods = (now - hold.blamed_at).as_secs_f64() / HISTORY_SECONDS;
+            // A client is blamed again only if it stores much and the file grows as well.
             if is_explained && rate.min(rise) > harmless.max(strict / 2.0) {
                 hold.has_failed_trial |= periods >= 1.0;
                 hold.blamed_at = now;
                 hold.renewed_at = now;
                 periods = 0.0;
             }
+            // The first trial doubles the allowance in each period, which releases a busy client
+            // whose writes fit into free space within the file. After a failed trial the allowance
+            // stays level, or each further trial would let a flood enlarge the file.
             hold.per_second = if periods < 1.0 {
                 strict
             } else if hold.has_failed_trial {
@@ -319,6 +354,8 @@ impl Space {
             } else {
                 trial * (periods - 1.0).exp2()
             };
+            // A client that uses much of a trial's allowance may be limited only by its hold, so it
+            // is not released yet.
             if rate > hold.per_second.max(trial) / 2.0 {
                 hold.renewed_at = now;
             }
@@ -327,6 +364,8 @@ impl Space {
     }
 
     pub(super) fn record_objects(&mut self, counts: BTreeMap<String, u64>) {
+        // The baseline stops following the counts during an alert or a warning, so that the
+        // difference shows which resources have grown since it began.
         if self.objects.is_empty() || !(self.is_alert || self.status().filling) {
             self.objects.clone_from(&counts);
         }
