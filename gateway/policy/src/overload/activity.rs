@@ -25,7 +25,7 @@ const LARGE_SILENCE: Duration = Duration::from_millis(500);
 /// How often a large object queues for the CPU for each of its seats, at most.
 const PROBES_PER_SEAT: u32 = 4;
 
-/// An object of unknown size gets the patience of one with this many seats: 200 kB.
+/// An object of unknown size may be silent for as long as one with this many seats: 200 kB.
 const UNKNOWN_SEATS: u64 = 25;
 
 /// The initial events of a watch come without a break, so this long a pause is their end.
@@ -133,6 +133,8 @@ impl Activity {
                 return self.phase_of_unmarked(evidence, now);
             }
         }
+        // Once a request is shown to wait, only progress of its response revokes that. Slow probes
+        // alone do not give it its seats again.
         self.only_waits |= evidence.is_some_and(|it| self.is_shown_to_wait(it, load));
         if self.only_waits {
             Phase::WaitsAtApiserver
@@ -185,6 +187,8 @@ impl Activity {
         if is_like_its_peer && is_idle_apiserver && probes.last_sent > self.silent_since {
             return true;
         }
+        // Only probes that were all sent during the silence show that the apiserver had time for
+        // the request.
         probes.first_sent >= self.silent_since
             && match load {
                 Load::Small => outlasts(PROBE_MULTIPLE),

@@ -69,6 +69,7 @@ impl Endpoint {
         let limit = self.limit.seats();
         match lane {
             Lane::Critical => true,
+            // The system lane counts only its own seats, so workloads cannot make it wait.
             Lane::System => self.in_use.system.all < limit,
             // A quarter is kept for workloads, so that higher lanes cannot starve them.
             _ => self.in_use() < limit || self.in_use.workload.all < limit / 4,
@@ -140,6 +141,8 @@ impl Endpoints {
             for endpoint in &mut self.all {
                 endpoint.is_usable = endpoint.url.as_ref().is_some_and(|it| usable.contains(it));
             }
+            // An endpoint that is no longer usable stays until its requests have released their
+            // seats.
             self.all.retain(|it| it.is_usable || it.in_use() > 0);
         }
         for endpoint in &mut self.all {

@@ -292,7 +292,7 @@ impl Overload {
         self.aggregated.store(Arc::new(AggregatedApis::new(apis)));
     }
 
-    /// The settings in force.
+    /// The active settings.
     #[must_use]
     pub fn settings(&self) -> Arc<Settings> {
         self.settings.load_full()
@@ -326,9 +326,10 @@ impl Overload {
         }
     }
 
-    /// Takes seats for a request, or a place in the queue. [`Overload::wait`] completes it.
+    /// Takes seats for a request, or a position in the queue. [`Overload::wait`] completes it.
     #[must_use]
     pub fn enter(&self, info: &RequestInfo, caller: Caller<'_>, now: Instant) -> Entry {
+        // The apiserver only relays a request to an aggregated API, so its permit has no seats.
         if self.aggregated.load().serves(info) {
             let permit = Permit {
                 pool: Arc::clone(&self.main),
@@ -361,6 +362,7 @@ impl Overload {
             is_observed,
             watches_one_object: info.is_watch() && !info.name().is_empty(),
         };
+        // Only a request that has to wait needs its ranks, so they are computed on demand.
         let ranks = || ranks(real, caller.source);
         let shared = self.pool(caller.subset, now);
         let mut pool = shared.lock();
@@ -412,7 +414,8 @@ impl Overload {
         };
         let settings = self.settings();
         let max_wait = permit.pool.lock().max_wait_of(id);
-        // The pool says what happened: the turn may have come together with the timeout.
+        // The result is ignored, because the request may have been started just as it timed out.
+        // Only the pool's state, read under its lock, decides.
         let _ = Box::pin(tokio::time::timeout(max_wait, woken)).await;
         let now = clock::now();
         let mut pool = permit.pool.lock();
@@ -430,6 +433,8 @@ impl Overload {
     /// Returns once there is a list, a large object, more than a few small requests, or a limit to adjust. Until then,
     /// one [`Overload::tick`] a second is enough.
     pub async fn busy(&self) {
+        // This future is created before the check, so that a request which arrives in between still
+        // wakes it.
         let loaded = self.loaded.notified();
         let is_idle = self.pools().iter().all(|(_, it)| it.lock().is_idle());
         if is_idle {
@@ -500,6 +505,8 @@ impl Overload {
                 .filter(|it| it.lane == Lane::Workload)
             {
                 let multiple = (flow.running_seats + flow.waiting_seats) / share;
+                // The time is put back only if the client is still excessive and is not reported
+                // now, so any interruption starts it again.
                 let since = flow.excessive_since.take().unwrap_or(now);
                 if !is_overloaded || multiple < breakers.factor {
                     continue;
@@ -557,6 +564,8 @@ fn rejection(policy: &str, backlog: Duration, noise: u64) -> Refusal {
         "the apiservers are overloaded and OverloadPolicy {policy} has shed this request; retry later, and prefer watches, selectors and paged lists"
     );
     let longest = backlog.as_secs().clamp(2, RETRY_AFTER_MAX);
+    // The delay is spread over the upper half of that time, so that clients which were shed
+    // together do not return together.
     let seconds = longest - noise % (longest / 2 + 1);
     let mut refusal =
         Refusal::too_many_requests(Stage::Limit, message, u32::try_from(seconds).ok());

@@ -1,4 +1,4 @@
-//! Observe mode: a request takes its place in the queue as usual, but is sent on at once.
+//! Observe mode: a request joins the queue as usual, but is sent on at once.
 //!
 //! It leaves the queue when it gets seats, when it ends, or when the pool sheds it. Shedding only
 //! sets a flag, which the request's event reports.

@@ -100,6 +100,8 @@ impl FairQueue {
         cost: u64,
     ) {
         let backlog = self.backlogs.entry(flow).or_insert_with(|| {
+            // A flow that begins to wait starts from the present virtual time, so it gets no credit
+            // for having been idle.
             let tag = self.virtual_time + cost;
             let rank = (section.class == Class::LargeList).then_some(rank);
             let flows = self.by_tag.entry(section).or_default();
@@ -146,6 +148,7 @@ impl FairQueue {
             return;
         };
         if backlog.section.class == Class::LargeObject {
+            // The flow's next turn goes to its next resource, or to its first after the last.
             backlog.next_line = turn.position.line.wrapping_add(1);
         }
         if let Some((_, cost)) = backlog.next() {
@@ -176,6 +179,7 @@ impl FairQueue {
 
     /// Charges a waiting client what a finished request really cost, instead of its estimate.
     pub(super) fn settle(&mut self, flow: u64, estimate: u64, actual: u64) {
+        // A refund can bring the flow's turn forward to the present, but cannot become a credit.
         let floor = self.virtual_time;
         self.retag(flow, |tag| {
             (tag + actual).saturating_sub(estimate).max(floor)

@@ -208,6 +208,7 @@ impl ObjectSizes {
             Basis::SameObject => same().or(Some(1)),
             Basis::Similar => same().or_else(|| self.similar(query)),
         };
+        // A large body is enough to price a request, so it need not wait at a gate.
         let by_body = (query.body_seats > 1).then_some(1);
         seats.or(by_body).map(|it| query.price(it))
     }

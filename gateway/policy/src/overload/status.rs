@@ -210,9 +210,9 @@ impl Overload {
         let heaviest = clients.into_iter().take(CLIENTS_SHOWN);
         status
             .clients
-            .extend(heaviest.map(|(name, it)| ClientStatus {
+            .extend(heaviest.map(|(name, client)| ClientStatus {
                 client: name.to_owned(),
-                ..it
+                ..client
             }));
         status
     }

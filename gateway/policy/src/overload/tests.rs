@@ -115,8 +115,8 @@ impl Simulation {
 
     /// The requests that have started, and those that were shed, since the last call.
     fn woken(&mut self) -> (Vec<u64>, Vec<u64>) {
-        let is_woken = |it: &mut (u64, oneshot::Receiver<()>)| {
-            it.1.try_recv() == Err(oneshot::error::TryRecvError::Closed)
+        let is_woken = |waiter: &mut (u64, oneshot::Receiver<()>)| {
+            waiter.1.try_recv() == Err(oneshot::error::TryRecvError::Closed)
         };
         let woken: Vec<_> = self
             .waiting

@@ -1,4 +1,4 @@
-//! Prices a request that arrives, and starts it or gives it a place to wait.
+//! Prices a request that arrives, and starts it or queues it.
 
 use std::time::Instant;
 
@@ -80,6 +80,8 @@ impl Pool {
         let can_be_held_back =
             quote.may_be_large_list && key.lane != Lane::Critical && !arrival.is_exempt;
         let group = group_of(arrival.resource, key.lane);
+        // Some requests wait even if there are free seats: an object of unknown size whose gate is
+        // full, and a large list while too many of its group hang at the apiservers.
         let is_held_back =
             quote.class == Class::Unsized || can_be_held_back && self.waiting_lists.is_full(group);
         let room = self.room_for(key, arrival.is_exempt);
@@ -100,6 +102,8 @@ impl Pool {
             return (id, Joined::Running);
         }
 
+        // An observed request joins the queue too, so that the counts are those of an enforced
+        // policy. Its caller does not wait for it.
         let observed = arrival.is_observed.then(WouldQueue::default);
         let counts = self.counts.get_mut(key.lane);
         if observed.is_some() {
@@ -187,6 +191,8 @@ impl Pool {
         match self.uncertain_lists.add(arrival.resource, id) {
             Overlap::Alone => {
                 let group = group_of(arrival.resource, arrival.lane);
+                // A list that was never seen may be of any size, so it keeps its margin during a
+                // shortage or an overload.
                 let can_take_risk = || !self.has_shown_shortage(now) && !self.is_overloaded(now);
                 !self.waiting_lists.is_full(group)
                     && (list.known_bytes().is_some() || can_take_risk())
@@ -211,6 +217,8 @@ impl Pool {
         }
     }
 
+    /// The lane that a request counts in. A critical request never waits, and any client can send
+    /// one, so a client that already runs too many gets its fallback lane.
     fn lane_of(&self, arrival: &Arrival<'_>, section: Section) -> Lane {
         if arrival.lane != Lane::Critical {
             return arrival.lane;
@@ -241,15 +249,17 @@ impl Pool {
 
     /// The endpoint at which a request can start without waiting.
     ///
-    /// This passes nobody unfairly. Each release starts whatever can start, so a request that still
+    /// This overtakes no request unfairly. Each release starts whatever can start, so a request that still
     /// waits cannot use the seats that are free now.
     fn room_for(&self, key: FlowKey, is_exempt: bool) -> Option<u64> {
         if is_exempt {
+            // The critical lane always has room. The request's seats still count in its own lane.
             return self.endpoints.with_room(Lane::Critical, key.section);
         }
         let room = self.endpoints.with_room(key.lane, key.section);
         room.or_else(|| {
             let flow = key.id();
+            // A request must not take the reserve ahead of the waiting requests of its own flow.
             let is_first = self.flows.get(&flow).is_none_or(|it| it.waiting == 0);
             let reserve = self.endpoints.with_reserve(key.lane, key.section);
             reserve.filter(|_| is_first && self.may_use_reserve(flow, key.section))
@@ -260,6 +270,8 @@ impl Pool {
     fn shed(&mut self, key: FlowKey, id: u64, now: Instant) {
         let flow = key.id();
         if self.flows.get(&flow).map_or(0, |it| it.waiting) > CLIENT_QUEUE_MAX {
+            // The flow loses the request that is last in its own order, which need not be the new
+            // one.
             let last = self.queues.get(key.lane).last_of(flow);
             self.reject(last.unwrap_or(id), now);
         } else if self.counts.get(key.lane).waiting > LANE_QUEUE_MAX {

@@ -83,6 +83,7 @@ impl StartRate {
     fn update(&mut self, now: Instant) {
         let seconds = now.saturating_duration_since(self.since).as_secs_f64();
         if seconds >= 1.0 {
+            // Both rates are exponential means, in which the newest interval weighs a quarter.
             self.all_per_second += (f64::from(self.all) / seconds - self.all_per_second) / 4.0;
             self.large_per_second +=
                 (f64::from(self.large) / seconds - self.large_per_second) / 4.0;
@@ -250,6 +251,8 @@ impl Pool {
             gate.trials -= 1;
             self.open_gate(request.group());
         }
+        // A request that only waited frees no seats. But the end of a trial may have moved requests
+        // from its gate to the lane's queue, where they can start.
         if was_running || was_trial {
             self.start_waiting(now);
         }
@@ -315,7 +318,7 @@ impl Pool {
 
     /// Adjusts the limits and the seats of running requests, and starts those that have room then.
     pub(super) fn tick(&mut self, usable: &[Arc<str>], now: Instant) {
-        // First, so that the limits see the seats that were in use until now.
+        // This comes before `reseat`, so that the limits see the seats that were in use until now.
         self.endpoints.update(usable, now);
         for id in self.reseat(now) {
             self.finish(id, None, now);
@@ -329,7 +332,8 @@ impl Pool {
         self.expire_observed(now);
     }
 
-    /// Other requests time out by themselves.
+    /// Sheds the observed requests that have waited for too long. No task waits for them, so unlike
+    /// other requests they have no timeout of their own.
     fn expire_observed(&mut self, now: Instant) {
         let due = self.requests.iter().filter(|(id, request)| {
             request.observed().is_some() && now >= request.since + self.max_wait_of(**id)

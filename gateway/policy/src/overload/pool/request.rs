@@ -74,6 +74,8 @@ impl FlowKey {
     pub(super) fn id(self) -> u64 {
         // Endpoints are numbered as they appear, so those in use differ in their last bits.
         let endpoint = self.section.endpoint.map_or(0, |id| 1 + id % 2047);
+        // From the lowest bit, the ID has 3 bits of class, 2 of lane, 11 of endpoint, and 48 of the
+        // client's hash.
         self.client << 16 | endpoint << 5 | (self.lane as u64) << 3 | self.section.class as u64
     }
 }
@@ -186,7 +188,7 @@ impl Request {
         matches!(self.estimate, Estimate::Object { is_trial: true, .. })
     }
 
-    /// Its place among the waiting requests of its flow.
+    /// Its position among the waiting requests of its flow.
     pub(super) fn position(&self, id: u64, ranks: Ranks) -> Position {
         let line = if self.class() == Class::LargeObject {
             self.resource

@@ -156,6 +156,8 @@ impl Pool {
     /// although their responses go on.
     pub(super) fn reseat(&mut self, now: Instant) -> Vec<u64> {
         let mut over = Vec::new();
+        // What only waits is counted anew at each tick. The groups of the previous tick are needed
+        // for this pass, which would otherwise depend on the order of the requests.
         self.waiting_lists = WaitingLists::new(self.endpoints.usable().count());
         let waiting_groups = std::mem::take(&mut self.waiting_objects);
         for gate in self.gates.values_mut() {
@@ -167,6 +169,7 @@ impl Pool {
             };
             let progress = activity.progress().cloned();
             let sent = progress.as_ref().map_or(0, |it| it.units());
+            // A list that has outgrown its estimate costs at least what it has sent.
             let cost = request.revised_cost(&self.sizes, now).max(sent);
             let load = request.load(cost, &waiting_groups);
             let State::Running { endpoint, activity } = &mut request.state else {
@@ -199,6 +202,8 @@ impl Pool {
                     gate.idle_trials += 1;
                 }
             }
+            // Seats stand for an apiserver's work. A request that causes none keeps running without
+            // them, and takes them again if it resumes.
             let seats = match phase {
                 Phase::Working => cost.min(SEATS_MAX),
                 Phase::WaitsAtApiserver | Phase::WaitsForClient | Phase::Sent => 0,

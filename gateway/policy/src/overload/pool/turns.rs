@@ -77,6 +77,8 @@ impl Pool {
         let cost = request.revised_cost(&self.sizes, now);
         let class = request.class();
         let has_outgrown = class.is_small() && !Class::of(cost, class.is_list()).is_small();
+        // The estimate may have risen during the wait. The reserves of small requests are wide, so
+        // a request that has become large must wait in the large class instead of using them.
         if opening.is_from_reserve && has_outgrown {
             self.requeue(id, cost);
         } else {
