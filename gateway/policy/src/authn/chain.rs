@@ -66,6 +66,8 @@ impl<'a> Search<'a> {
             if is_used || issuer.subject().as_raw() != last.issuer().as_raw() {
                 continue;
             }
+            // The client chooses the intermediates, and many with the same name would multiply the
+            // paths to try. The count covers the whole search.
             self.signatures += 1;
             if self.signatures <= SIGNATURES_MAX && has_signed(issuer, last) == Some(true) {
                 match self.complete(&[path, &[issuer]].concat()) {
@@ -94,6 +96,8 @@ impl<'a> Search<'a> {
             {
                 return Err(CertificateError::Revoked);
             }
+            // A CA's constraints apply only to the certificates below it, so its own names are
+            // noted afterwards.
             has_constrained_names |= has_names && !matches!(parsed.name_constraints(), Ok(None));
             has_names |= !matches!(parsed.subject_alternative_name(), Ok(None));
         }

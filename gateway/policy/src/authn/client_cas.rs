@@ -158,6 +158,7 @@ impl ClientCas {
         let trusted = state.trusted.as_ref();
         let trusted = trusted.ok_or("the apiservers accept none of the gateway's client CAs")?;
         let user = trusted.verify_cached(&connection.known, chain, unix_now)?;
+        // `None` sorts first, so a CA without any proof counts as the oldest.
         let oldest = state.proofs.values().min();
         let worst = oldest.map_or(Proof::Current, |sent| Proof::of(*sent));
         let of_root = |root: &Root| {
@@ -170,6 +171,7 @@ impl ClientCas {
         if worst == Proof::Current || trusted.roots().iter().all(|root| of_root(root) == worst) {
             return Ok(CertifiedUser { user, proof: worst });
         }
+        // A chain can be valid under several roots, and one that the apiservers accept is enough.
         let best = trusted
             .issuers_of(chain, unix_now)
             .iter()
@@ -189,6 +191,8 @@ impl ClientCas {
     ) -> Result<Verified, Refusal> {
         let decided = async {
             loop {
+                // This future is created before the check, so that an update in between still wakes
+                // it.
                 let updated = self.updated.notified();
                 match self.verify(connection, unix_now) {
                     Ok(certified) if certified.proof != Proof::Current => updated.await,

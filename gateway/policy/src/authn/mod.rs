@@ -113,7 +113,7 @@ pub struct Authenticator {
     local: Option<Arc<LocalTokens>>,
     tokens: Option<Arc<TokenReviews>>,
     impersonation: Option<Arc<Impersonation>>,
-    /// Set in its place where impersonation is left to the apiserver.
+    /// Set instead of `impersonation` where that is left to the apiserver.
     passed_impersonation: Option<Arc<Impersonation>>,
     rights: Option<Arc<Reauthorizer>>,
     anonymous: Option<Arc<UserInfo>>,
@@ -327,6 +327,8 @@ impl Authenticator {
         if let Some(cas) = &self.client_cas
             && !connection.client_chain.is_empty()
         {
+            // A valid chain is not enough, because the apiservers may have dropped its CA. Without
+            // a recent proof that they accept it, the request waits for the next probe.
             let verified = match cas.verify(connection, unix_now) {
                 Ok(CertifiedUser {
                     user,
@@ -353,6 +355,8 @@ impl Authenticator {
             // Boxed to keep the future small for requests with a certificate.
             return match Box::pin(self.authenticate_token(source, &token, unix_now, options)).await
             {
+                // The apiserver checks a token that is passed on, so an outage of reviews need not
+                // fail the request. The caller only goes without its name.
                 Err(refusal) if refusal.code.is_server_error() && may_be_unverified => {
                     let user = UserInfo {
                         name: UNVERIFIED.to_owned(),
@@ -363,6 +367,7 @@ impl Authenticator {
                 result => result,
             };
         }
+        // A request with a rejected certificate gets 401 even if anonymous access is allowed.
         match (certificate_error, &self.anonymous) {
             (None, Some(anonymous)) => Ok((Arc::clone(anonymous), Credential::None)),
             (Some(reason), _) => Err(unauthorized(reason)),
@@ -477,6 +482,8 @@ impl Authenticator {
         if let Some(local) = &self.local {
             match local.verify(token, presented.digest, unix_now).await {
                 LocalResult::NotOurs => {}
+                // A signature does not show that the token's account or pod still exists, so the
+                // token goes on to a review.
                 LocalResult::Accepted { user, confirm } if confirm && self.tokens.is_some() => {
                     signed = Some(user)
                 }
@@ -502,6 +509,8 @@ impl Authenticator {
             && signed.is_none()
             && let Some(user) = tokens.signed_account(presented, passed.is_some())
         {
+            // No review has seen this token. `names_by_signature` obliges the caller to confirm it
+            // before acting on the name.
             if passed.is_none() {
                 return Ok((user, reviewed));
             }

@@ -23,7 +23,7 @@ use super::review::{REVIEW_TIMEOUT, ReviewError, ReviewerOutage};
 /// How many clients can use their whole share at once.
 const SHARES: usize = 8;
 
-/// One of the client's share, and one of the total.
+/// One permit of the client's share, and one of the total.
 type Permits = [OwnedSemaphorePermit; 2];
 
 #[derive(Clone)]
@@ -89,6 +89,8 @@ where
         let Some(limit) = limit else {
             return flight.result.await;
         };
+        // The limit counts from the start of the review, or from this call if that is earlier. A
+        // review that hangs therefore delays only the requests that arrive within its limit.
         let deadline = flight.started.min(arrived) + limit;
         let result = tokio::time::timeout_at(deadline.into(), flight.result).await;
         result.map_err(|_| ReviewerOutage(format!("no response within {limit:?}")))?
@@ -109,6 +111,8 @@ where
     }
 
     async fn acquire(&self, client: &str) -> Option<Permits> {
+        // The client's own permit comes first, so that a client which has used up its share holds
+        // none of the total while it waits.
         let own = self.share(client).acquire_owned().await.ok()?;
         Some([own, Arc::clone(&self.permits).acquire_owned().await.ok()?])
     }
@@ -118,6 +122,7 @@ where
         if let Some(share) = shares.get(client).and_then(Weak::upgrade) {
             return share;
         }
+        // Unused shares are removed only when the map would have to grow.
         if shares.len() == shares.capacity() {
             shares.retain(|_, share| share.strong_count() > 0);
         }
@@ -150,6 +155,8 @@ where
                 result,
             }
         };
+        // The task is spawned under the lock, so it cannot remove its entry before that is
+        // inserted.
         self.running
             .lock()
             .entry(key)

@@ -204,6 +204,8 @@ impl KeyRing {
             match outcome {
                 Ok(loaded) if is_after_request || is_newer(loaded) => return outcome.clone(),
                 Err(_) if is_after_request || is_recent => return outcome.clone(),
+                // The caller has tried the newest keys, but the issuer may have added one since.
+                // The token is therefore unverifiable for now, and not invalid.
                 _ if is_recent => {
                     let text = "its signing key is unknown, and the issuer's keys were fetched too recently to fetch again";
                     return Err(KeysOutage(text.to_owned()));

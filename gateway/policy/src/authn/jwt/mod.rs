@@ -159,6 +159,8 @@ impl LocalTokens {
         let Some(algorithm) = Algorithm::parse(&jwt.algorithm) else {
             return LocalResult::Refused("the bearer token uses an unsupported signing algorithm");
         };
+        // A bad signature is remembered only for the keys that rejected it, because new keys may
+        // accept the token.
         if let Some(generation) = self.rejected.get(&digest).await
             && issuer.keys.generation() == Some(generation)
         {

@@ -278,6 +278,9 @@ impl TokenReviews {
         match self.accepted.get(&presented.digest).await {
             Some(accepted) if accepted.is_fresh() => Ok(Ok(accepted.user)),
             Some(accepted) if self.is_usable_when_stale(&accepted, presented.unix_now) => {
+                // A slow or failing review must not lock a known caller out, so its last acceptance
+                // is the fallback. After a 401 that acceptance is in doubt, and only a new review
+                // restores it.
                 let (wait, fallback) = if accepted.got_401 {
                     (ReviewWait::Long, Err(UNAUTHORIZED_UPSTREAM))
                 } else {
@@ -484,6 +487,8 @@ impl TokenReviews {
         };
         let expiry = jwt::Compact::parse(token).and_then(|peeked| peeked.expiry());
         let remaining = expiry.map_or(Duration::MAX, |expiry| expiry.saturating_sub(unix_now));
+        // The acceptance is fresh only until the token expires. The lower bound keeps a token near
+        // its expiry from being reviewed for every request.
         let accepted = Accepted {
             user: Arc::clone(&user),
             reviewed_at,

@@ -62,7 +62,8 @@ impl TokenReviews {
             return Ok(Ok(user));
         }
         let review = self.renewal(token, key, presented.unix_now);
-        // An apiserver closes the shared connection on which it gets an invalid token.
+        // An apiserver closes the shared connection on which it gets an invalid token, so a token
+        // that was rejected or has expired waits for its review.
         if rejection.is_some() || expiry.is_some_and(|end| end <= presented.unix_now) {
             let result = self
                 .known

@@ -47,6 +47,8 @@ impl TokenReviews {
                 Ok(Ok(user))
             }
             Err(rejection) => {
+                // A review for one request may report a failed authenticator as an invalid token,
+                // so its rejection is not cached for others.
                 if purpose == Purpose::Decision {
                     self.rejected.insert(digest, rejection).await;
                 }
