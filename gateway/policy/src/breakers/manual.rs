@@ -166,12 +166,14 @@ impl Manual {
     pub(super) fn merge(&self, others: &Records) -> (Records, u64) {
         let mut state = self.state.lock();
         let wall = clock::wall();
-        // Resets first, so that there is room for the trips.
+        // The number of open breakers is limited, so resets are applied before trips.
         let (closed, open): (Vec<_>, Vec<_>) =
             others.iter().partition(|it| it.phase(wall).is_none());
         for record in closed {
             let known = state.records.get(record.scope, &record.name);
             let was_open = known.is_some_and(|it| it.phase(wall).is_some());
+            // The record is kept in any case, so that an older trip cannot come back. It closes
+            // only a breaker that another record opened: an automatic breaker has no record.
             if state.records.keep_newer(record) && was_open {
                 log(record, self.close(record));
             }
@@ -254,6 +256,8 @@ impl Manual {
         let breakers = &self.breakers;
         let name = &record.name;
         let now = clock::now();
+        // The change is backdated, so that a restored or shared breaker ends when the original
+        // does.
         let since = now.checked_sub(age).unwrap_or(now);
         match record.action {
             Action::Trip { duration_ms } => {
@@ -291,6 +295,8 @@ impl State {
         let mut reason = terms.reason.clone();
         reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
         Record {
+            // The previous record may come from a clock that is ahead, and this change must still
+            // win the merge.
             version: at_ms.max(before.saturating_add(1)),
             scope,
             name: name.to_owned(),

@@ -157,6 +157,7 @@ impl Record {
             Action::Reset => return None,
             Action::Ramp { from, over_ms } => (from, Duration::from_millis(over_ms), age),
             Action::Trip { duration_ms } => match duration_ms.map(Duration::from_millis) {
+                // A trip that has run out is followed by a ramp, which has no record of its own.
                 Some(lasting) if lasting <= age => {
                     let ramp = Breakers::RELEASE;
                     (ramp.from.get(), ramp.over, age - lasting)

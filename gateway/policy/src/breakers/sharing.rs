@@ -150,6 +150,8 @@ impl Manual {
             let (stored, revision) = match store.read(connection).await.map_err(SyncError::Store)? {
                 None => (Records::default(), 0),
                 Some((value, revision)) => match Records::decode(&value) {
+                    // A newer release is using the value, so it must not be overwritten. A damaged
+                    // value counts as empty instead, and is replaced by this replica's records.
                     Err(newer @ DecodeError::Newer(_)) => return Err(SyncError::Format(newer)),
                     decoded => (decoded.unwrap_or_default(), revision),
                 },
@@ -158,6 +160,7 @@ impl Manual {
             if merged == stored {
                 return Ok(changes);
             }
+            // If another replica has written meanwhile, the loop reads and merges again.
             let written = store.write_if_unchanged(connection, revision, merged.encode().into());
             if written.await.map_err(SyncError::Store)? {
                 return Ok(changes);

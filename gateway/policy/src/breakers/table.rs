@@ -86,7 +86,7 @@ pub enum BreakerFault {
 /// How a breaker is opened.
 #[derive(Clone, Debug)]
 pub struct Trip {
-    /// Why; clients are told.
+    /// Why it is opened. Rejections include this text.
     pub reason: String,
     /// For how long; `None` until it is reset.
     pub lasting: Option<Duration>,
@@ -102,7 +102,7 @@ pub enum Heartbeats {
     /// They pass.
     #[default]
     Spare,
-    /// They are refused as all else; within a minute nodes are taken for dead.
+    /// They are rejected like other requests, so within a minute nodes are considered dead.
     Stop,
 }
 
@@ -110,7 +110,7 @@ pub enum Heartbeats {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BreakerTerms {
-    /// Why it was tripped; clients are told.
+    /// Why it was tripped. Rejections include this text.
     pub reason: String,
     /// Who tripped it.
     pub by: String,
@@ -212,10 +212,10 @@ pub struct ManualBreaker {
 #[derive(Debug)]
 pub struct Breakers {
     epoch: Epoch,
-    /// How many there are: what a request reads when there are none.
+    /// The length of `entries`. While it is zero, a request reads nothing else.
     open: AtomicUsize,
     entries: ArcSwap<Vec<Arc<Entry>>>,
-    /// Held by who changes `entries`.
+    /// Held while `entries` is changed, so that no concurrent change is lost.
     change: Mutex<()>,
     /// Wakes the open watches after a trip that closes some.
     closing_trips: watch::Sender<()>,
@@ -402,7 +402,7 @@ impl Breakers {
         self.open.load(Ordering::Acquire) != 0
     }
 
-    /// Asks the breakers of cluster and client.
+    /// Checks a request against the breakers of its cluster and its client.
     pub(crate) fn admit(&self, who: &Who<'_>, now: Instant, noise: u64) -> Result<(), Refusal> {
         self.ask(who, now, noise, |entry| entry.stops_caller(who))
     }
@@ -426,7 +426,8 @@ impl Breakers {
         })
     }
 
-    /// Asks the open breakers about an admitted request, which must not have to win a ramp's draw twice.
+    /// Checks an admitted request against the open breakers. Ramps are skipped, because the request
+    /// must not have to win their draw twice.
     pub(crate) fn recheck(
         &self,
         who: &Who<'_>,
@@ -449,7 +450,7 @@ impl Breakers {
         entry.breaker.view(&POLICY, self.epoch.moment(now)).phase
     }
 
-    /// The breakers that would be asked about a request that matches `rules`. Counts nothing.
+    /// The breakers that apply to a request that matches `rules`. Counts nothing.
     pub(crate) fn concerning(
         &self,
         who: &Who<'_>,
@@ -535,6 +536,7 @@ impl Breakers {
 
     fn publish_locked(&self, entries: Vec<Arc<Entry>>) {
         let open = entries.len();
+        // The entries come first, so that a request which sees the new count also finds them.
         self.entries.store(Arc::new(entries));
         self.open.store(open, Ordering::Release);
     }

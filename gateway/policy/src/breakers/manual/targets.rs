@@ -72,6 +72,7 @@ impl Manual {
             matches!(record.scope, Target::Rule | Target::Cluster) && record.phase(wall).is_some()
         });
         let open: Vec<_> = open.map(Record::id).collect();
+        // The deadlines are collected anew, so a rule or cluster that returns loses its deadline.
         let known = std::mem::take(&mut state.orphan_after);
         for id in open {
             let scope = id.scope;
