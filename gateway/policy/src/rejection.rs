@@ -9,8 +9,8 @@ use std::time::Duration;
 use sluice_core::status::{Refusal, Stage};
 use sluice_ratelimit::Rejection;
 
-/// The longest a client is sent away for: client-go sleeps as long as it is told, without a cap,
-/// and would sleep through a raised limit or a reset breaker.
+/// The longest `Retry-After`, in seconds. client-go sleeps for that whole time, without a cap, and
+/// would sleep through a raised limit or a reset breaker.
 const RETRY_AFTER_MAX: u32 = 60;
 
 pub(crate) fn too_many_requests(stage: Stage, message: String, rejection: &Rejection) -> Refusal {

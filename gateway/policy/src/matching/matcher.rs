@@ -1,5 +1,5 @@
-//! Whether a rule is about a request: predicates in the order of their cost, the first that fails
-//! ends it. A rule has only the predicates that it asks for; a cost is a count of comparisons.
+//! Decides whether a rule matches a request. A rule has one predicate for each field that it sets.
+//! They are tried until one fails, in the order of their cost, which is a count of comparisons.
 
 use std::net::IpAddr;
 
@@ -10,8 +10,8 @@ use super::spec::{MatchSpec, ShapeMatch, SourceMatch, SpecError};
 use super::terms::{Terms, excluding};
 use super::verbs::{VerbTerms, Verbs};
 
-/// What is judged: a request and who makes it. Attributes are places in a URI, so each is looked
-/// up once here and not once a rule.
+/// A request and its user, as rules see them. Attributes are ranges of a URI, so each is looked up
+/// once here instead of once for each rule.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Subject<'a> {
     pub(crate) info: &'a RequestInfo,

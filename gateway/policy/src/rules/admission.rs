@@ -1,4 +1,4 @@
-//! The right to go on, held until the answer has ended.
+//! A request's admission by the rules, which is held until its response has ended.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,12 +12,12 @@ use super::initial_events::ListPermits;
 use super::live::RuleState;
 use super::volume::Charges;
 
-/// Let through. It lives in the response's body: what it holds is given back when it is dropped.
+/// What an admitted request holds. It lives in the response's body, and releases all when dropped.
 #[derive(Debug, Default)]
 pub struct Admission {
-    /// Of the rule that decided, or of the first that observed.
+    /// The ticket of the first rule that applied.
     first: Option<Ticket>,
-    /// Of further ones; rules seldom observe, so this seldom allocates.
+    /// The tickets of further rules. Most requests have none, and so allocate nothing.
     more: Vec<Ticket>,
     /// The in-flight permits of a streaming list, which are released before the others.
     list: Option<ListPermits>,

@@ -1,8 +1,8 @@
 //! Names of buckets that all replicas agree on.
 //!
-//! A rule's number is one process's own, so these are digests: of the names of cluster and rule, and
-//! of the key's fields. SHA-256, since a caller chooses some fields and must not find those that
-//! spend another's bucket; and of one length, whatever was asked for.
+//! A rule's number is local to one process, so these names are digests: of the names of cluster and
+//! rule, and of the key's fields. They use SHA-256, because a caller chooses some fields and must not
+//! find values that spend another caller's bucket. Their length does not depend on the request.
 
 use sha2::{Digest as _, Sha256};
 use sluice_ratelimit::{GlobalKey, Key, RuleId};

@@ -1,4 +1,4 @@
-//! What has happened, found by stable ids: it outlives every table and every reload.
+//! The counters and buckets of rules. They are found by stable IDs, and so survive reloads.
 //!
 //! A rule's state is kept while any table or running request holds it, and for [`GONE_GRACE`] after
 //! that: taking a rule out and putting it back refills nothing.
@@ -30,7 +30,7 @@ const WAITING_MAX: usize = 16_384;
 /// A rule's number leaves room for the kinds of limits it has.
 const KINDS: u64 = 3;
 
-/// All live state of limits and breakers; one a process.
+/// All live state of limits and breakers. A process has one.
 #[derive(Debug)]
 pub struct LiveState {
     pub(super) epoch: Epoch,
@@ -111,8 +111,8 @@ struct Rules {
 }
 
 impl LiveState {
-    /// Nothing has happened yet. `seed` differs from gateway to gateway, so that they do not send
-    /// their clients back in step.
+    /// An empty state. `seed` should differ between gateways, so that their clients do not retry at
+    /// the same times.
     #[must_use]
     pub fn new(now: Instant, seed: u64) -> Arc<Self> {
         LiveState::among(NonZeroU32::MIN, now, seed)
@@ -191,6 +191,7 @@ impl LiveState {
         let now = self.moment(now);
         let mut gone = Vec::new();
         self.rules.lock().by_id.retain(|_, rule| {
+            // The map has one reference, so any other is that of a table or a request.
             let keep = rule.settle_use(Arc::strong_count(rule) > 1, now);
             if !keep {
                 gone.push(rule.number);
@@ -218,8 +219,8 @@ impl LiveState {
         self.epoch.moment(now)
     }
 
-    /// Sixty-four bits that look random: the present and the seed, mixed. Requests of the same
-    /// nanosecond draw the same lot, which harms nobody.
+    /// Pseudo-random bits, mixed from the time and the seed. Requests in the same nanosecond get the
+    /// same bits, which is harmless.
     pub(super) fn noise(&self, now: Moment) -> u64 {
         let mut bits = now.as_nanos() ^ self.seed;
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -227,12 +228,12 @@ impl LiveState {
         bits ^ (bits >> 31)
     }
 
-    /// The state of a rule in a cluster, made when it is new.
+    /// The state of a rule in a cluster, created on first use.
     pub(super) fn rule(&self, cluster: &Arc<str>, id: &str) -> Arc<RuleState> {
         self.state(cluster, id, false)
     }
 
-    /// What rules that count together in a cluster are counted under, made when it is new.
+    /// The state under which the rules of one `share` count in a cluster, created on first use.
     pub(super) fn share(&self, cluster: &Arc<str>, id: &str) -> Arc<RuleState> {
         self.state(cluster, id, true)
     }
@@ -268,10 +269,10 @@ pub(super) struct RuleState {
     number: u64,
     pub(super) cluster: Arc<str>,
     pub(super) id: Arc<str>,
-    /// It is no rule and has a number only, which is of several rules' limits.
+    /// It stands for a `share`, and only provides the number under which several rules count.
     pub(super) is_share: bool,
     pub(super) tally: Tally,
-    /// Since when nobody holds it, in nanoseconds; zero while somebody does.
+    /// Since when no table or request has used it, in nanoseconds; zero while one does.
     unused_since: AtomicU64,
 }
 
@@ -338,7 +339,7 @@ impl RuleState {
         }
     }
 
-    /// Notes whether somebody holds it; answers whether to keep it.
+    /// Records whether the state is in use, and returns whether to keep it.
     fn settle_use(&self, is_used: bool, now: Moment) -> bool {
         if is_used {
             self.unused_since.store(0, Ordering::Relaxed);

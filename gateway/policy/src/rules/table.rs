@@ -1,4 +1,5 @@
-//! One cluster's rules, compiled: immutable, swapped whole, judged without allocation.
+//! One cluster's compiled rules. A table is immutable, is replaced as a whole, and matches requests
+//! without allocating.
 //!
 //! Long-running requests (watches, logs, tunnels) take from the rate of the rule they match when
 //! they start, but never hold one of its in-flight permits: a handful of informers would keep
@@ -556,7 +557,8 @@ fn key(rule: RuleId, fields: &[KeyField], client: ClientKey, input: &RuleInput<'
     key
 }
 
-/// The longest names that exist in a cluster. A caller chooses what it asks for, and keys are kept.
+/// The longest names that exist in a cluster. A caller can request longer ones, and keys stay in
+/// memory.
 const LABEL_BYTES_MAX: usize = 63;
 const DOMAIN_BYTES_MAX: usize = 253;
 

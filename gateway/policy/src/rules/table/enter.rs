@@ -246,6 +246,8 @@ impl<'a> Entering<'a> {
         }
         let may_queue = rule.mode == Mode::Enforce && !input.is_long_running;
         let limit = rule.in_flight.as_ref().filter(|_| may_queue);
+        // A request that is queued already takes later permits only after its wait. Otherwise one
+        // client's queue would use up a limit for all, and two requests could wait for each other.
         if limit.is_some() && self.turn.is_some() {
             self.put_off(rule, input)?;
         } else if let Some(limit) = limit.filter(|limit| limit.spec.queue.is_some()) {
@@ -308,6 +310,8 @@ impl<'a> Entering<'a> {
         }
         // An observing rule counts as it would if it were enforced, when no later rule would apply.
         let is_refundable = rule.mode == Mode::Enforce || rule.continues;
+        // The token is remembered only if a later rule or a wait can still reject the request, so
+        // the common case allocates nothing.
         if is_refundable && (!self.is_last_rule || self.turn.is_some() || self.can_delay) {
             self.tokens.push(token);
         }

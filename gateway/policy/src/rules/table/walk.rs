@@ -50,6 +50,8 @@ impl<'a> Iterator for Walk<'a> {
             {
                 continue;
             }
+            // The request may act as another user than the one that is known, so it gets no
+            // exemption by user or group.
             if self.is_unverified && rule.is_exempt() && rule.matcher.selects_callers() {
                 continue;
             }

@@ -176,7 +176,7 @@ async fn watches_and_rules_before_it_pass_by_the_line() {
     assert!(!waiting.is_finished());
 }
 
-/// Who asks too often is told so at once and takes no place.
+/// A request over the rate is rejected at once, and takes no position in the queue.
 #[tokio::test(start_paused = true)]
 async fn the_rate_is_checked_before_the_wait() {
     let one = NonZeroU32::MIN;
