@@ -107,6 +107,8 @@ impl Bucket {
     ) -> Result<Duration, Rejection> {
         // A `governor` limiter cannot overdraw.
         let take = |at: Option<Nanos>| {
+            // Taking a token makes the bucket full one interval later. The token is due once that
+            // time is no more than a whole burst away.
             let at = at.map_or(0, Nanos::as_u64).max(now.as_nanos());
             let full_at = at.saturating_add(quota.interval_nanos());
             let delay = Moment::from_nanos(full_at.saturating_sub(quota.fill_nanos())).since(now);
@@ -163,6 +165,7 @@ impl Bucket {
         self.update_full_at(|at| {
             let at = at.max(now);
             let charged = at.saturating_add(spent).min(now.saturating_add(ceiling));
+            // A bucket that is already beyond the ceiling keeps its debt.
             charged.max(at)
         });
     }

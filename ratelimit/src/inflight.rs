@@ -187,6 +187,8 @@ impl InFlight {
     fn next_served(&self) -> Option<Box<dyn FnOnce(Permit) + Send>> {
         let mut queue = self.queue.get()?.lock();
         let max = queue.waiting.front()?.max;
+        // One update turns the waiter into a permit, so `join` never sees a free permit and an
+        // empty queue in between.
         let take = |counts: u64| (held(counts) < max).then(|| counts + 1 - ONE_WAITER);
         self.update(take).ok()?;
         queue.waiting.pop_front().map(|first| first.call)

@@ -117,6 +117,8 @@ impl<V: Idle> Keyed<V> {
 
     #[cold]
     fn insert<F: FnOnce() -> V>(&self, key: &Key, now: Moment, make: F) -> Result<Arc<V>, F> {
+        // The slot is reserved before the insertion, so that concurrent threads cannot exceed the
+        // bound.
         let has_capacity = self.reserve() || (self.sweep_if_due(now) && self.reserve());
         if !has_capacity {
             return Err(make);

@@ -238,6 +238,8 @@ impl Breaker {
         outcome: Outcome,
         now: Moment,
     ) {
+        // An outcome counts only in the phase that admitted its request. Otherwise a slow request
+        // from before a trip could pass for a probe.
         let is_current = self.phase_number.load(Ordering::Acquire) == admission.phase;
         if !is_current {
             return;
@@ -300,6 +302,7 @@ impl Breaker {
         };
         self.consecutive.store(in_row, Ordering::Relaxed);
         let ratio = policy.ratio.as_ref();
+        // The window counts every outcome, even one that trips the breaker by consecutive failures.
         let by_ratio = ratio.is_some_and(|rule| state.window.count(rule, is_failure, now));
         if policy.consecutive.is_some_and(|max| in_row >= max.get()) {
             return Some(Cause::Consecutive(in_row));
