@@ -153,8 +153,8 @@ impl FromStr for PerSecond {
         // Reduce the fraction. 2 and 5 are the only prime factors of a million.
         for prime in [2, 5] {
             while count % prime == 0 && seconds % prime == 0 {
-                count = count / prime;
-                seconds = seconds / prime;
+                count /= prime;
+                seconds /= prime;
             }
         }
         Ok(PerSecond {
