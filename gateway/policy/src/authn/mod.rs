@@ -509,8 +509,8 @@ impl Authenticator {
             && signed.is_none()
             && let Some(user) = tokens.signed_account(presented, passed.is_some())
         {
-            // No review has seen this token. `names_by_signature` obliges the caller to confirm it
-            // before acting on the name.
+            // Only the signature names this user. `names_by_signature` obliges the caller to
+            // confirm a token that it does not pass on.
             if passed.is_none() {
                 return Ok((user, reviewed));
             }

@@ -133,8 +133,8 @@ impl Activity {
                 return self.phase_of_unmarked(evidence, now);
             }
         }
-        // Once a request is shown to wait, only progress of its response revokes that. Slow probes
-        // alone do not give it its seats again.
+        // Once a request is shown to wait, only its response can revoke that. Slow probes alone do
+        // not make it take its seats again.
         self.only_waits |= evidence.is_some_and(|it| self.is_shown_to_wait(it, load));
         if self.only_waits {
             Phase::WaitsAtApiserver

@@ -170,9 +170,10 @@ impl AdaptiveLimit {
         let used = window.seat_ticks / window.ticks;
         let is_short = probes.is_frequent() || responses.is_frequent() || lists.percent() > 50;
         let has_spare = self.has_spare_capacity(&window, now);
-        // The limit falls only while at least half of it is in use, because a limit that is far
-        // from reached is not what lets the load in. It rises only while it is nearly reached, and
-        // slowly after a recent fall. Otherwise it returns towards its initial value.
+        // A shortage lowers the limit only if at least half of it is in use, since a limit that is
+        // far from reached holds nothing back. A limit that is nearly reached rises if there is
+        // capacity to spare, and slowly after a recent fall. Any other limit returns towards its
+        // initial value.
         let next = if is_short && 2 * used >= seats {
             self.decreased_at = Some(now);
             seats * 3 / 4

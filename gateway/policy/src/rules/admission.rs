@@ -15,9 +15,9 @@ use super::volume::Charges;
 /// What an admitted request holds. It lives in the response's body, and releases all when dropped.
 #[derive(Debug, Default)]
 pub struct Admission {
-    /// The ticket of the first rule that applied.
+    /// The first ticket, which needs no allocation.
     first: Option<Ticket>,
-    /// The tickets of further rules. Most requests have none, and so allocate nothing.
+    /// Further tickets. Most requests have none.
     more: Vec<Ticket>,
     /// The in-flight permits of a streaming list, which are released before the others.
     list: Option<ListPermits>,
