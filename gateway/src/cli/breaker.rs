@@ -3,8 +3,7 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
-use serde::{Serialize, Serializer};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::ConnectionArgs;
 use super::admin_client::AdminClientError;
@@ -26,32 +25,26 @@ pub struct BreakerArgs {
     command: BreakerCommand,
 }
 
-// A change serializes as the body of its request.
-#[derive(Clone, Debug, clap::Subcommand, Serialize)]
-#[serde(untagged)]
+#[derive(Clone, Debug, clap::Subcommand)]
 enum BreakerCommand {
     /// Show all breakers that are not closed.
     List,
     /// Open a breaker: reject matching requests, or drain an endpoint.
     Trip {
         #[command(flatten)]
-        #[serde(flatten)]
         target: ScopeArgs,
         /// Reason, returned to rejected clients.
         #[arg(long)]
         reason: String,
         /// How long the breaker stays open, such as 90s or 10m. Default: until it is reset.
         #[arg(long)]
-        #[serde(skip_serializing_if = "Option::is_none")]
         duration: Option<String>,
         #[command(flatten)]
-        #[serde(flatten)]
         filter: Box<FilterArgs>,
     },
     /// Close a breaker: admit all requests immediately.
     Reset {
         #[command(flatten)]
-        #[serde(flatten)]
         target: ScopeArgs,
         /// Reason, recorded in the audit log.
         #[arg(long, default_value = "")]
@@ -60,7 +53,6 @@ enum BreakerCommand {
     /// Close a breaker gradually: admit a growing percentage of requests.
     Ramp {
         #[command(flatten)]
-        #[serde(flatten)]
         target: ScopeArgs,
         /// Percentage of requests admitted at the start.
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u8).range(0..=100))]
@@ -113,29 +105,7 @@ struct FilterArgs {
     stop_heartbeats: bool,
 }
 
-impl Serialize for FilterArgs {
-    /// Only what was given is sent, so that a gateway of an earlier release accepts the rest.
-    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        let fields = [
-            ("verbs", json!(self.verb)),
-            ("resources", json!(self.resource)),
-            ("namespaces", json!(self.namespace)),
-            ("userAgents", json!(self.user_agent)),
-            ("clusters", json!(self.cluster)),
-            ("sources", json!(self.source)),
-            ("allowUsers", json!(self.allow_user)),
-            ("allowGroups", json!(self.allow_group)),
-            ("stopAdmins", json!(self.stop_admins)),
-            ("closeWatches", json!(self.close_watches)),
-            ("heartbeats", json!(self.stop_heartbeats.then_some("stop"))),
-        ];
-        let unset = [json!([]), json!(false), Value::Null];
-        let is_given = |(_, value): &(&str, Value)| !unset.contains(value);
-        out.collect_map(fields.into_iter().filter(is_given))
-    }
-}
-
-#[derive(Clone, Debug, clap::Args, Serialize)]
+#[derive(Clone, Debug, clap::Args)]
 struct ScopeArgs {
     /// Scope of the breaker.
     #[arg(value_enum)]
@@ -144,13 +114,105 @@ struct ScopeArgs {
     name: String,
 }
 
-#[derive(Clone, Copy, Debug, clap::ValueEnum, Serialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum ScopeArg {
     Cluster,
     Rule,
     Client,
     Endpoint,
+}
+
+/// A request that changes a breaker.
+struct Change {
+    /// The last segment of its path.
+    verb: &'static str,
+    body: Value,
+}
+
+// The admin API's names are spelled out below, so that renaming an argument changes no request.
+
+impl BreakerCommand {
+    /// `None` for a command that only reads.
+    fn change(&self) -> Option<Change> {
+        let (verb, body) = match self {
+            BreakerCommand::List => return None,
+            BreakerCommand::Trip {
+                target,
+                reason,
+                duration,
+                filter,
+            } => {
+                let mut body = target.body(reason);
+                if let Some(duration) = duration {
+                    body.insert("duration".to_owned(), json!(duration));
+                }
+                filter.add_to(&mut body);
+                ("trip", body)
+            }
+            BreakerCommand::Reset { target, reason } => ("reset", target.body(reason)),
+            BreakerCommand::Ramp {
+                target,
+                from,
+                over,
+                reason,
+            } => {
+                let mut body = target.body(reason);
+                body.insert("from".to_owned(), json!(from));
+                body.insert("over".to_owned(), json!(over));
+                ("ramp", body)
+            }
+        };
+        Some(Change {
+            verb,
+            body: Value::Object(body),
+        })
+    }
+}
+
+impl ScopeArgs {
+    /// The fields that every change has.
+    fn body(&self, reason: &str) -> Map<String, Value> {
+        let scope = match self.scope {
+            ScopeArg::Cluster => "cluster",
+            ScopeArg::Rule => "rule",
+            ScopeArg::Client => "client",
+            ScopeArg::Endpoint => "endpoint",
+        };
+        let mut body = Map::new();
+        body.insert("scope".to_owned(), json!(scope));
+        body.insert("name".to_owned(), json!(self.name));
+        body.insert("reason".to_owned(), json!(reason));
+        body
+    }
+}
+
+impl FilterArgs {
+    /// Only what was given is sent, so that a gateway of an earlier release accepts the rest.
+    fn add_to(&self, body: &mut Map<String, Value>) {
+        for (field, list) in [
+            ("verbs", &self.verb),
+            ("resources", &self.resource),
+            ("namespaces", &self.namespace),
+            ("userAgents", &self.user_agent),
+            ("clusters", &self.cluster),
+            ("sources", &self.source),
+            ("allowUsers", &self.allow_user),
+            ("allowGroups", &self.allow_group),
+        ] {
+            if !list.is_empty() {
+                body.insert(field.to_owned(), json!(list));
+            }
+        }
+        if self.stop_admins {
+            body.insert("stopAdmins".to_owned(), json!(true));
+        }
+        if self.close_watches {
+            body.insert("closeWatches".to_owned(), json!(true));
+        }
+        if self.stop_heartbeats {
+            body.insert("heartbeats".to_owned(), json!("stop"));
+        }
+    }
 }
 
 /// Why the command failed.
@@ -159,7 +221,7 @@ pub enum BreakerError {
     /// The admin API was not reached, or refused.
     #[error(transparent)]
     Admin(#[from] AdminClientError),
-    /// The admin API answered in another form than this binary's.
+    /// The admin API's response does not have the format that this binary expects.
     #[error("unexpected response from the admin API; check that it runs the same version: {0}")]
     Form(#[from] serde_json::Error),
     /// Standard output is closed.
@@ -173,16 +235,12 @@ pub enum BreakerError {
 /// When the admin API is not reached, or refuses.
 pub async fn run(args: BreakerArgs, out: &mut (dyn Write + Send)) -> Result<(), BreakerError> {
     let client = args.connection.open_all()?;
-    let verb = match args.command {
-        BreakerCommand::List => return list(&client, args.output, out).await,
-        BreakerCommand::Trip { .. } => "trip",
-        BreakerCommand::Reset { .. } => "reset",
-        BreakerCommand::Ramp { .. } => "ramp",
+    let Some(Change { verb, body }) = args.command.change() else {
+        return list(&client, args.output, out).await;
     };
-    let body = json!(args.command);
-    let answer = client.post(&format!("{BREAKERS}/{verb}"), &body).await?;
-    fleet::print_change(&answer, args.output, out)?;
-    Ok(fleet::ensure_complete(&answer)?)
+    let response = client.post(&format!("{BREAKERS}/{verb}"), &body).await?;
+    fleet::print_change(&response, args.output, out)?;
+    Ok(fleet::ensure_complete(&response)?)
 }
 
 async fn list(
@@ -190,11 +248,11 @@ async fn list(
     format: OutputFormat,
     out: &mut (dyn Write + Send),
 ) -> Result<(), BreakerError> {
-    let answer = client.get(BREAKERS).await?;
-    if let Some(printed) = structured(format, &answer) {
+    let response = client.get(BREAKERS).await?;
+    if let Some(printed) = structured(format, &response) {
         return Ok(out.write_all(printed.as_bytes())?);
     }
-    let rows = answer.get("items").cloned().unwrap_or_default();
+    let rows = response.get("items").cloned().unwrap_or_default();
     let rows: Vec<BreakerItem> = serde_json::from_value(rows)?;
     if rows.is_empty() {
         return Ok(out.write_all(b"all breakers are closed\n")?);
@@ -203,7 +261,7 @@ async fn list(
         "SCOPE", "NAME", "PHASE", "ADMITS", "SINCE", "ENDS", "REFUSED", "FILTER", "BY", "REASON",
     ];
     let rows: Vec<_> = rows.into_iter().map(cells).collect();
-    let text = table_with_replicas(head, &rows, &fleet::origins(&answer, "items"));
+    let text = table_with_replicas(head, &rows, &fleet::origins(&response, "items"));
     Ok(out.write_all(text.as_bytes())?)
 }
 
@@ -250,7 +308,7 @@ mod tests {
     fn a_change_sends_only_what_was_given() {
         let body = |line: &str| {
             let parsed = <Line as clap::Parser>::try_parse_from(line.split(' ')).unwrap();
-            json!(parsed.command)
+            parsed.command.change().unwrap().body
         };
         let trip = json!({
             "scope": "client", "name": "a", "reason": "b", "verbs": ["list"], "heartbeats": "stop",

@@ -29,9 +29,7 @@ pub(super) struct GuardArgs {
     command: GuardCommand,
 }
 
-// A change serializes as the body of its request.
-#[derive(Clone, Debug, clap::Subcommand, Serialize)]
-#[serde(untagged)]
+#[derive(Clone, Debug, clap::Subcommand)]
 enum GuardCommand {
     /// Show all guards, their latches, and the overrides that have not expired.
     List,
@@ -60,8 +58,6 @@ enum GuardCommand {
         user: Option<String>,
         /// Grant it at each replica separately, for when the shared state is unavailable.
         #[arg(long)]
-        // Sent only when set, because earlier releases reject the field.
-        #[serde(skip_serializing_if = "std::ops::Not::not")]
         local: bool,
     },
     /// Clear the latch, the count and the peak of a deletion limit.
@@ -90,19 +86,63 @@ enum GuardCommand {
     },
 }
 
+/// The body of a request for an override. Its field names belong to the admin API.
+#[derive(Serialize)]
+struct OverrideRequest<'a> {
+    cluster: &'a str,
+    action: &'a str,
+    resource: &'a str,
+    name: &'a str,
+    namespace: &'a str,
+    reason: &'a str,
+    ttl: &'a str,
+    user: Option<&'a str>,
+    /// Sent only when set, because earlier releases reject the field.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    local: bool,
+}
+
 pub(super) async fn run(args: GuardArgs) -> Result<(), Box<dyn Error>> {
-    let verb = match &args.command {
+    let (verb, body) = match &args.command {
         GuardCommand::List => return Ok(print(&read(&args).await?)?),
-        GuardCommand::Override { resource, .. } => {
+        GuardCommand::Override {
+            cluster,
+            action,
+            resource,
+            name,
+            namespace,
+            reason,
+            ttl,
+            user,
+            local,
+        } => {
             if let Some(correct) = sluice_config::correction(resource) {
                 let advice = format!("write {correct}, or add the group of a custom resource");
                 let message =
                     format!("an override for {resource} would match no request; {advice}");
                 return Err(message.into());
             }
-            "override"
+            let request = OverrideRequest {
+                cluster,
+                action,
+                resource,
+                name,
+                namespace,
+                reason,
+                ttl,
+                user: user.as_deref(),
+                local: *local,
+            };
+            ("override", json!(request))
         }
-        GuardCommand::Reset { .. } => "reset",
+        GuardCommand::Reset {
+            cluster,
+            name,
+            reason,
+        } => {
+            let body = json!({"cluster": cluster, "name": name, "reason": reason});
+            ("reset", body)
+        }
         GuardCommand::Webhook {
             cluster,
             config,
@@ -116,7 +156,6 @@ pub(super) async fn run(args: GuardArgs) -> Result<(), Box<dyn Error>> {
         }
     };
     let client = args.connection.open_all()?;
-    let body = json!(args.command);
     let response = client.post(&format!("{GUARDS}/{verb}"), &body).await?;
     fleet::print_change(&response, args.output, &mut Stdout)?;
     Ok(fleet::ensure_complete(&response)?)
