@@ -37,6 +37,17 @@ pub(super) enum Mode {
     PassThrough,
 }
 
+impl Mode {
+    /// The value of `identity.mode` in the configuration.
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Mode::Impersonate => "impersonate",
+            Mode::FrontProxy => "frontProxy",
+            Mode::PassThrough => "passThrough",
+        }
+    }
+}
+
 pub(super) struct Identity {
     pub(super) mode: Mode,
     pub(super) passes_tokens: bool,

@@ -1,6 +1,7 @@
 //! Issues the gateway's certificates, or copies existing ones.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -67,17 +68,17 @@ pub(super) struct Pair {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PkiError {
     #[error("{0}: {1}")]
-    Read(String, std::io::Error),
+    Read(FlagFile, std::io::Error),
     #[error("{0} contains no PEM certificate")]
-    NoCertificate(String),
+    NoCertificate(FlagFile),
     #[error("{0} contains no unencrypted PEM private key of a supported type")]
-    NoKey(String),
+    NoKey(FlagFile),
     #[error("{key} is not the key of {}", certificate.display())]
-    WrongKey { key: String, certificate: PathBuf },
+    WrongKey { key: FlagFile, certificate: PathBuf },
     #[error("{0} is not a CA certificate")]
-    NotCa(String),
+    NotCa(FlagFile),
     #[error("{0}: {1}")]
-    UnusableCa(String, rcgen::Error),
+    UnusableCa(FlagFile, rcgen::Error),
     #[error("--ca-cert and --ca-key are required")]
     NoCa,
     #[error("--san {0:?} is not a host name or an IP address")]
@@ -88,13 +89,30 @@ pub(super) enum PkiError {
     Random,
 }
 
-/// A file as errors name it, after its flag.
-fn named(flag: &str, path: &Path) -> String {
-    format!("{flag} {}", path.display())
+/// A file, with the flag that names it.
+#[derive(Clone, Debug)]
+pub(super) struct FlagFile {
+    flag: String,
+    path: PathBuf,
 }
 
-fn read_file(flag: &str, path: &Path) -> Result<Vec<u8>, PkiError> {
-    std::fs::read(path).map_err(|error| PkiError::Read(named(flag, path), error))
+impl FlagFile {
+    fn new(flag: &str, path: &Path) -> Self {
+        FlagFile {
+            flag: flag.to_owned(),
+            path: path.to_owned(),
+        }
+    }
+
+    fn read(&self) -> Result<Vec<u8>, PkiError> {
+        std::fs::read(&self.path).map_err(|error| PkiError::Read(self.clone(), error))
+    }
+}
+
+impl fmt::Display for FlagFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.flag, self.path.display())
+    }
 }
 
 pub(super) fn parse_key(pem: &[u8]) -> Option<KeyPair> {
@@ -145,37 +163,36 @@ impl Authorities {
 impl Authority {
     /// `flag` is the start of the two options that name the files.
     pub(super) fn read(flag: &str, cert_file: &Path, key_file: &Path) -> Result<Self, PkiError> {
-        let cert_flag = format!("{flag}-cert");
-        let key_flag = format!("{flag}-key");
-        let all = certificates::parse(&read_file(&cert_flag, cert_file)?);
-        let key = read_file(&key_flag, key_file)?;
-        let cert_name = named(&cert_flag, cert_file);
-        let key_name = named(&key_flag, key_file);
+        let cert_file = FlagFile::new(&format!("{flag}-cert"), cert_file);
+        let key_file = FlagFile::new(&format!("{flag}-key"), key_file);
+        let all = certificates::parse(&cert_file.read()?);
+        let key = key_file.read()?;
         if all.is_empty() {
-            return Err(PkiError::NoCertificate(cert_name));
+            return Err(PkiError::NoCertificate(cert_file));
         }
         let Some(key) = parse_key(&key) else {
-            return Err(PkiError::NoKey(key_name));
+            return Err(PkiError::NoKey(key_file));
         };
         // During a CA rotation the file is a bundle.
         let found = all.iter().find_map(|der| {
             let (_, parsed) = parse_x509_certificate(der).ok()?;
+            // A version 1 certificate has no extensions, so it cannot declare itself a CA.
             is_key_of(&key, &parsed).then(|| (der, parsed.is_ca() || parsed.version().0 == 0))
         });
         match found {
             None => Err(PkiError::WrongKey {
-                key: key_name,
-                certificate: cert_file.to_owned(),
+                key: key_file,
+                certificate: cert_file.path,
             }),
-            Some((_, false)) => Err(PkiError::NotCa(cert_name)),
+            Some((_, false)) => Err(PkiError::NotCa(cert_file)),
             Some((der, true)) => match Issuer::from_ca_cert_der(der, key) {
                 Ok(issuer) => Ok(Authority {
-                    file: cert_file.to_owned(),
+                    file: cert_file.path,
                     certificate: der.clone(),
                     bundle: all.clone(),
                     issuer,
                 }),
-                Err(error) => Err(PkiError::UnusableCa(cert_name, error)),
+                Err(error) => Err(PkiError::UnusableCa(cert_file, error)),
             },
         }
     }
@@ -353,8 +370,8 @@ fn existing(
         return Ok(None);
     };
     Ok(Some(Pair {
-        certificate: read_file(&format!("{flag}-cert"), certificate)?,
-        key: read_file(&format!("{flag}-key"), key)?,
+        certificate: FlagFile::new(&format!("{flag}-cert"), certificate).read()?,
+        key: FlagFile::new(&format!("{flag}-key"), key).read()?,
     }))
 }
 
@@ -362,7 +379,7 @@ fn existing(
 fn bin_key(args: &InitArgs) -> Result<File, PkiError> {
     let path = args.out.join(BIN_KEY);
     if path.exists() {
-        return Ok(File::secret(BIN_KEY, read_file("--out", &path)?));
+        return Ok(File::secret(BIN_KEY, FlagFile::new("--out", &path).read()?));
     }
     let mut key = [0; 32];
     let random = rustls::crypto::aws_lc_rs::default_provider().secure_random;
@@ -393,7 +410,7 @@ pub(super) fn files(
     let cert = args.client_cert.as_ref();
     let key = args.client_key.as_ref();
     if let Some(token) = &args.token_file {
-        let token = read_file("--token-file", token)?;
+        let token = FlagFile::new("--token-file", token).read()?;
         files.push(File::secret("tls/gateway.token", token));
     } else if let Some(pair) = existing("--client", cert, key)?.or(front_proxy.cloned()) {
         files.extend(pair.files("gateway"));

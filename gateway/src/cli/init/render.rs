@@ -2,7 +2,6 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use clap::ValueEnum as _;
 use serde_json::json;
 use sluice_config::ListenAddress;
 
@@ -149,8 +148,7 @@ fn cluster(args: &InitArgs, name: &str, survey: &Survey, identity: &Identity) ->
         Some(_) => "{tokenFile: ../tls/gateway.token}",
         None => "{clientCertFile: ../tls/gateway.crt, clientKeyFile: ../tls/gateway.key}",
     };
-    let mode = identity.mode.to_possible_value().expect("none is skipped");
-    let mode = mode.get_name();
+    let mode = identity.mode.as_str();
     let headers = request_headers(identity.mode, survey);
     let tokens = if identity.passes_tokens {
         "    passTokens: true    # clients with a bearer token are forwarded with it\n"
@@ -201,10 +199,12 @@ spec:
 
 /// Empty if the certificate was given, since its CA is unknown.
 fn serving_ca(args: &InitArgs) -> String {
-    let file = match has_own_ca(args) {
-        true => "server-ca",
-        false if args.server_cert.is_some() => return String::new(),
-        false => "cluster-ca",
+    let file = if has_own_ca(args) {
+        "server-ca"
+    } else if args.server_cert.is_some() {
+        return String::new();
+    } else {
+        "cluster-ca"
     };
     format!("    servingCAFile: ../tls/{file}.crt    # clients verify the gateway with this\n")
 }
