@@ -50,6 +50,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::assemble::Assembler;
 use self::digest::Digest;
+use self::watch::DirectoryWatch;
 use crate::snapshot::{RoutingSnapshot, Target};
 
 pub use self::assemble::{AssembleError, unusable};
@@ -542,7 +543,7 @@ async fn run_reloads(
 ) {
     let options = control.options;
     let changed = Arc::new(Notify::new());
-    let mut watcher = None;
+    let mut watch = DirectoryWatch::new(Arc::clone(&changed));
     let mut sighup = signal(SignalKind::hangup());
     if let Err(error) = &sighup {
         tracing::warn!(%error, "cannot handle SIGHUP; reload through the admin API");
@@ -550,30 +551,29 @@ async fn run_reloads(
     // The loop starts with a reload, which finds changes made before the watch was set up.
     let mut reply = None;
     loop {
-        let notify = Arc::clone(&changed);
+        // A reload reads files, so the state moves to a blocking thread and comes back with the result.
         let reloading = tokio::task::spawn_blocking(move || {
             let dir = control.config.rules_dir.as_ref().map(|dir| dir.as_path());
             let files = control.files.iter().map(PathBuf::as_path);
             let files = files.chain([control.config.file()]);
-            // Watch before reading, so that a change during the reload triggers another. The old
-            // watcher is dropped only now, so that no event is missed in between.
-            let watcher = watch::directories(dir, files, Arc::clone(&notify)).or(watcher);
+            // Watch before reading, so that a change during the reload triggers another.
+            watch.watch_directories(dir, files);
             let watched = control.files.clone();
             let outcome = control.reload();
             // Files that the new rules name were read unwatched. Another round watches and rereads them.
             if control.files != watched {
-                notify.notify_one();
+                watch.report_change();
             }
-            (control, watcher, outcome)
+            (control, watch, outcome)
         });
-        let Ok((returned, returned_watcher, outcome)) = reloading.await else {
+        let Ok((returned, returned_watch, outcome)) = reloading.await else {
             tracing::error!(
                 "reloading has stopped permanently; restart to apply configuration changes"
             );
             return;
         };
         control = returned;
-        watcher = returned_watcher;
+        watch = returned_watch;
         if let Some(reply) = reply.take() {
             // The caller may have stopped waiting.
             let _: Result<(), Reloaded> = oneshot::Sender::send(reply, outcome);
