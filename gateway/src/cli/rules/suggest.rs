@@ -4,9 +4,11 @@
 //! None ends the search, so that enforcing them lifts no later ban. Those of one class therefore
 //! exclude each other.
 
+mod yaml;
+
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::error::Error;
-use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use serde_json::from_value;
@@ -16,6 +18,7 @@ use sluice_core::priority::is_control_plane;
 use sluice_core::runtime::clock;
 use sluice_observe::profile::{ClientList, ClientSummary, Peaks, TEXT_MAX};
 
+use self::yaml::{Document, Paragraph, Rule, Unit, quote};
 use crate::cli::audit_files::{self, describe, timestamp};
 use crate::cli::output::{OutputFormat, structured};
 use crate::cli::{ConnectionArgs, clusters, profile};
@@ -126,8 +129,25 @@ struct Observed {
     clusters: BTreeSet<String>,
     /// The [`NODE_AGENTS`] whose peaks are unknown.
     unlogged: BTreeSet<&'static str>,
-    /// In words.
+    /// Where and when they were seen, for the comment at the top of the file.
     source: String,
+}
+
+/// What the rules of every class are derived from.
+struct Inputs<'a> {
+    /// The clients that the rules limit.
+    clients: Vec<&'a ClientSummary>,
+    /// The patterns of the users that no rule may match.
+    unlimited: BTreeSet<&'a str>,
+    all_peaks: &'a HashMap<String, Peaks>,
+    headroom: u64,
+}
+
+/// A client's peak in one class.
+#[derive(Clone, Copy)]
+struct ClientPeak<'a> {
+    client: &'a ClientSummary,
+    peak: u64,
 }
 
 fn peaks_by_client(list: ClientList) -> HashMap<String, Peaks> {
@@ -148,19 +168,16 @@ async fn observe_gateway(connection: &ConnectionArgs) -> Result<Observed, Box<dy
     let first =
         first.ok_or("the gateway has seen no client yet; try again later, or use --audit")?;
     let week_ago = clock::wall().as_secs().saturating_sub(7 * 86_400);
+    let source = match admin.single() {
+        Some(_) => "one gateway's profiles",
+        None => "each client's highest peaks on any replica",
+    };
     Ok(Observed {
         clients: unflagged.items,
         all_peaks: peaks_by_client(all),
         clusters: clusters::of_gateway(&admin).await?,
         unlogged: BTreeSet::new(),
-        source: format!(
-            "{} since {}",
-            match admin.single() {
-                Some(_) => "one gateway's profiles",
-                None => "each client's highest peaks on any replica",
-            },
-            timestamp(first.max(week_ago))
-        ),
+        source: format!("{source} since {}", timestamp(first.max(week_ago))),
     })
 }
 
@@ -199,6 +216,7 @@ pub(super) async fn run(args: &SuggestArgs) -> Result<String, Box<dyn Error>> {
     if args.output != OutputFormat::Json {
         return Ok(yaml);
     }
+    // Parsing the YAML ensures that both formats have the same rules.
     let value: serde_json::Value = serde_saphyr::from_str(&yaml)?;
     Ok(structured(args.output, &value).unwrap_or(yaml))
 }
@@ -224,168 +242,157 @@ fn document(observed: &Observed, cluster: &str, headroom: u64) -> String {
     let mut unlimited = BTreeSet::from(COMPONENTS);
     unlimited.extend(controllers.iter().map(String::as_str));
     unlimited.extend(unlogged);
-    let seconds = Peaks::SECONDS;
-    let mut out = format!(
-        "# Suggested from {source}.\n\
-         # A peak is the most requests for one verb and resource, or the most stored bytes, in {seconds} s.\n\
-         # Each limit allows {headroom} times the peak.\n\
-         # Heartbeats, leader election and the control plane are not matched.\n\
-         # The rules only count. Check them with `sluice rules simulate`, or watch\n\
-         # sluice_rule_would_refuse_total, and then change `mode` to `enforce`.\n\
-         apiVersion: sluice.io/v1alpha1\n\
-         kind: RateRules\n\
-         metadata:\n  name: {}\n\
-         spec:\n  cluster: {}\n  rules:\n",
-        slug(&format!("suggested-{cluster}")),
-        quote(cluster),
-    );
-    for user in unlogged {
-        let _ = writeln!(
-            out,
-            "  # {user} is not limited, because the log lacks its routine reads."
-        );
-    }
-    let mut taken = BTreeSet::new();
+    let inputs = Inputs {
+        clients,
+        unlimited,
+        all_peaks: &observed.all_peaks,
+        headroom,
+    };
     // The log of a kube-apiserver has no sizes.
     let has_sizes = observed
         .clients
         .iter()
         .any(|client| client.stored_bytes > 0);
+    let mut taken_names = BTreeSet::new();
+    let mut paragraphs = Vec::new();
     for class in CLASSES.iter().filter(|class| has_sizes || !class.is_stored) {
-        class.write_floods(&mut out, &clients, &observed.all_peaks, headroom);
-        class.write(&mut out, (&clients, &unlimited), headroom, &mut taken);
+        paragraphs.extend(class.flood_notes(&inputs));
+        paragraphs.extend(class.rules(&inputs, &mut taken_names));
     }
-    out
+    let note = |user| format!("{user} is not limited, because the log lacks its routine reads.");
+    let document = Document {
+        header: header(source, headroom),
+        name: slug(&format!("suggested-{cluster}")),
+        cluster: cluster.to_owned(),
+        notes: unlogged.iter().map(note).collect(),
+        paragraphs,
+    };
+    document.to_string()
+}
+
+fn header(source: &str, headroom: u64) -> Vec<String> {
+    let seconds = Peaks::SECONDS;
+    vec![
+        format!("Suggested from {source}."),
+        format!(
+            "A peak is the most requests for one verb and resource, or the most stored bytes, in {seconds} s."
+        ),
+        format!("Each limit allows {headroom} times the peak."),
+        "Heartbeats, leader election and the control plane are not matched.".to_owned(),
+        "The rules only count. Check them with `sluice rules simulate`, or watch".to_owned(),
+        "sluice_rule_would_refuse_total, and then change `mode` to `enforce`.".to_owned(),
+    ]
 }
 
 impl Class {
     /// Names the clients whose limit would be higher with the periods in which they were flagged.
-    fn write_floods(
-        &self,
-        out: &mut String,
-        clients: &[&ClientSummary],
-        all_peaks: &HashMap<String, Peaks>,
-        headroom: u64,
-    ) {
-        let floods = clients.iter().filter_map(|it| {
-            let peak = (self.peak)(all_peaks.get(&it.client)?);
-            let kept = (self.peak)(&it.peaks);
+    fn flood_notes(&self, inputs: &Inputs<'_>) -> Vec<Paragraph> {
+        let floods = inputs.clients.iter().filter_map(|&client| {
+            let peak = u64::from((self.peak)(inputs.all_peaks.get(&client.client)?));
+            let unflagged = u64::from((self.peak)(&client.peaks));
             // An accepted flood is in the limit, even if its highest period is not.
-            let is_accepted = it.anomaly_accepted_at.is_some() && kept >= peak / 2;
+            let is_accepted = client.anomaly_accepted_at.is_some() && unflagged >= peak / 2;
             let matters =
-                peak > kept && !is_accepted && u64::from(peak) * headroom > self.burst_min;
-            matters.then_some((peak, &it.client))
+                peak > unflagged && !is_accepted && peak * inputs.headroom > self.burst_min;
+            matters.then_some(ClientPeak { client, peak })
         });
         let mut floods: Vec<_> = floods.collect();
-        floods.sort_by_key(|(peak, client)| (std::cmp::Reverse(*peak), *client));
-        for (peak, client) in floods.iter().take(NAMED_MAX) {
-            let _ = write!(
-                out,
-                "\n  # {} was flagged for a flood, so its peak of {peak} {} is left out.\n  \
-                 # If that load is legitimate, raise its limit.\n",
-                quote(client),
-                self.name
-            );
-        }
+        floods.sort_by_key(|&ClientPeak { client, peak }| (Reverse(peak), &client.client));
+        let note = |ClientPeak { client, peak }| {
+            let name = quote(&client.client);
+            let class = self.name;
+            let comments = vec![
+                format!(
+                    "{name} was flagged for a flood, so its peak of {peak} {class} is left out."
+                ),
+                "If that load is legitimate, raise its limit.".to_owned(),
+            ];
+            Paragraph {
+                comments,
+                rule: None,
+            }
+        };
+        floods.into_iter().take(NAMED_MAX).map(note).collect()
     }
 
-    fn write(
-        &self,
-        out: &mut String,
-        (clients, unlimited): (&[&ClientSummary], &BTreeSet<&str>),
-        headroom: u64,
-        taken: &mut BTreeSet<String>,
-    ) {
-        let mut peaks: BTreeMap<String, (u64, &ClientSummary)> = BTreeMap::new();
-        let mut notes = Vec::new();
-        for client in clients {
+    /// One rule for each of the busiest clients, and a last one for all others.
+    fn rules(&self, inputs: &Inputs<'_>, taken_names: &mut BTreeSet<String>) -> Vec<Paragraph> {
+        let headroom = inputs.headroom;
+        let class = self.name;
+        let mut notes = vec![format!(
+            "The {class} of every other client, and of new ones."
+        )];
+        let mut by_pattern: BTreeMap<&str, ClientPeak<'_>> = BTreeMap::new();
+        for &client in &inputs.clients {
             let name = client.client.as_str();
             let peak = u64::from((self.peak)(&client.peaks));
-            let pattern = pattern_of(name).to_owned();
+            // The rule for all others already allows this much.
             if peak * headroom <= self.burst_min {
                 continue;
             }
             if name.starts_with(NODES) || is_literal(name) {
-                let highest = peaks.entry(pattern).or_insert((peak, *client));
-                if peak > highest.0 {
-                    *highest = (peak, *client);
+                let candidate = ClientPeak { client, peak };
+                let highest = by_pattern.entry(pattern_of(name)).or_insert(candidate);
+                if peak > highest.peak {
+                    *highest = candidate;
                 }
             } else {
+                let name = quote(name);
                 notes.push(format!(
-                    "No pattern selects only {}, whose peak was {peak}.",
-                    quote(name)
+                    "No pattern selects only {name}, whose peak was {peak}."
                 ));
             }
         }
-        let mut peaks: Vec<_> = peaks.into_iter().collect();
-        peaks.sort_by_key(|(_, (peak, _))| std::cmp::Reverse(*peak));
-        let unnamed = peaks.get(NAMED_MAX).map(|(_, highest)| *highest);
-        let rest = unnamed.map_or(0, |(peak, _)| peak);
-        notes.extend(
-            unnamed
-                .iter()
-                .flat_map(|(_, client)| accepted_flood(client)),
-        );
-        peaks.truncate(NAMED_MAX);
-        for (pattern, (peak, client)) in &peaks {
-            let mut comments = vec![format!(
-                "{} had a peak of {peak} {}.",
-                quote(&client.client),
-                self.name
-            )];
-            comments.extend(accepted_flood(client));
-            let name = self.unique_name(pattern, taken);
-            self.rule(out, &comments, &name, &[quote(pattern)], peak * headroom);
+        let mut busiest: Vec<_> = by_pattern.into_iter().collect();
+        busiest.sort_by_key(|(_, highest)| Reverse(highest.peak));
+
+        // The rule for all others must admit the busiest client that gets no rule of its own.
+        let mut others_burst = self.burst_min;
+        if let Some((_, unnamed)) = busiest.get(NAMED_MAX) {
+            others_burst = others_burst.max(unnamed.peak * headroom);
+            notes.extend(accepted_flood(unnamed.client));
         }
-        let excluded = unlimited
-            .iter()
-            .copied()
-            .chain(peaks.iter().map(|it| it.0.as_str()));
-        let users: Vec<_> = excluded.map(|it| quote(&format!("-{it}"))).collect();
-        notes.insert(
-            0,
-            format!("The {} of every other client, and of new ones.", self.name),
-        );
-        self.rule(
-            out,
-            &notes,
-            &slug(self.name),
-            &users,
-            self.burst_min.max(rest * headroom),
-        );
+        busiest.truncate(NAMED_MAX);
+
+        let mut paragraphs = Vec::new();
+        for &(pattern, ClientPeak { client, peak }) in &busiest {
+            let user = quote(&client.client);
+            let mut comments = vec![format!("{user} had a peak of {peak} {class}.")];
+            comments.extend(accepted_flood(client));
+            let name = self.unique_name(pattern, taken_names);
+            let rule = Some(self.rule(name, vec![pattern.to_owned()], peak * headroom));
+            paragraphs.push(Paragraph { comments, rule });
+        }
+
+        // No rule ends the search, so the last one has to exclude the users of those above.
+        let named = busiest.iter().map(|(pattern, _)| *pattern);
+        let excluded = inputs.unlimited.iter().copied().chain(named);
+        let users = excluded.map(|pattern| format!("-{pattern}")).collect();
+        paragraphs.push(Paragraph {
+            comments: notes,
+            rule: Some(self.rule(slug(class), users, others_burst)),
+        });
+        paragraphs
     }
 
     /// A bucket with twice a period's peak as its burst, refilled by one peak in each period, admits
     /// all that was observed, wherever the periods begin.
-    fn rule(
-        &self,
-        out: &mut String,
-        comments: &[String],
-        name: &str,
-        users: &[String],
-        burst: u64,
-    ) {
-        let Class {
-            verbs,
-            resources,
-            key,
-            ..
-        } = self;
-        let (limit, burst, unit) = if self.is_stored {
-            ("storedBytes", burst.div_ceil(1024), "KiB")
+    fn rule(&self, name: String, users: Vec<String>, burst: u64) -> Rule {
+        let (unit, burst) = if self.is_stored {
+            (Unit::StoredKibibytes, burst.div_ceil(1024))
         } else {
-            ("rate", burst.min(1_000_000), "")
+            (Unit::Requests, burst.min(1_000_000))
         };
-        let per_second = burst.div_ceil(Peaks::SECONDS);
-        let comments: String = comments.iter().map(|it| format!("  # {it}\n")).collect();
-        let users: String = users.iter().map(|it| format!("      - {it}\n")).collect();
-        // Writing into a String cannot fail.
-        let _ = write!(
-            out,
-            "\n{comments}  - name: {name}\n    mode: observe\n    continue: true\n    match:\n      users:\n{users}      \
-             verbs: [{verbs}]\n      resources: [{resources}]\n    \
-             {limit}: {{ perSecond: {per_second}{unit}, burst: {burst}{unit}, key: [{key}] }}\n"
-        );
+        Rule {
+            name,
+            users,
+            verbs: self.verbs,
+            resources: self.resources,
+            key: self.key,
+            unit,
+            per_second: burst.div_ceil(Peaks::SECONDS),
+            burst,
+        }
     }
 
     fn unique_name(&self, pattern: &str, taken: &mut BTreeSet<String>) -> String {
@@ -427,6 +434,7 @@ fn pattern_of(user: &str) -> &str {
 
 /// Whether a name in a rule's `users` means just that user. Patterns have no escapes.
 fn is_literal(name: &str) -> bool {
+    // Profiles truncate a long name at a character boundary, and a character has up to four bytes.
     let may_be_cut = name.len() + 4 > TEXT_MAX;
     !may_be_cut && !name.contains('*') && !name.starts_with(['-', '!'])
 }
@@ -440,17 +448,6 @@ fn slug(text: &str) -> String {
         .join("-");
     slug.truncate(58);
     slug.trim_end_matches('-').to_ascii_lowercase()
-}
-
-/// A double-quoted YAML scalar in printable ASCII, which is also safe in a comment and a terminal.
-fn quote(text: &str) -> String {
-    let escape = |c: char| match c {
-        '"' | '\\' => format!("\\{c}"),
-        ' '..='~' => c.to_string(),
-        '\0'..='\u{ffff}' => format!("\\u{:04x}", u32::from(c)),
-        _ => format!("\\U{:08x}", u32::from(c)),
-    };
-    format!("\"{}\"", text.chars().map(escape).collect::<String>())
 }
 
 #[cfg(test)]
