@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::{self, AdminHandles};
-use crate::snapshot::{RoutingSnapshot, Target};
+use crate::snapshot::{Route, RoutingSnapshot, Target};
 
 const DIRECTORY: &str = "report";
 
@@ -81,7 +81,9 @@ impl SavedReport {
         let Some(archive) = &self.0 else { return };
         for _ in 0..SAVE_ATTEMPTS {
             let archive = Arc::clone(archive);
-            if spawn_blocking(move || archive.save()).await.unwrap_or(true) {
+            let is_done = spawn_blocking(move || archive.save()).await;
+            // Only locked files are worth another attempt, and a failed task is not.
+            if is_done.unwrap_or(true) {
                 return;
             }
             sleep(SAVE_RETRY).await;
@@ -101,9 +103,13 @@ fn readings(snapshot: &RoutingSnapshot, recorder: &Recorder) -> Readings {
     let mut readings = process_readings();
     readings.add(Counter::LostEvents, "", recorder.dropped());
     for (cluster, cache) in snapshot.caches() {
-        let it = cache.comparisons();
-        readings.add(Counter::Comparisons, cluster, it.results + it.decisions);
-        let differences = it.result_differences + it.decision_differences;
+        let compared = cache.comparisons();
+        readings.add(
+            Counter::Comparisons,
+            cluster,
+            compared.results + compared.decisions,
+        );
+        let differences = compared.result_differences + compared.decision_differences;
         readings.add(Counter::Differences, cluster, differences);
         readings.add_cached_watches(cache.status().iter().map(|it| it.watchers).sum());
         readings.add_observed_takeovers(cache.observed_takeovers());
@@ -135,29 +141,45 @@ fn complete_report(mut report: Report, snapshot: &RoutingSnapshot) -> Report {
         for (resource, objects, bytes) in largest.into_iter().flatten() {
             report.stored.add_largest(name, resource, objects, bytes);
         }
-        let guards = snapshot.guards(name).map(|it| it.table().status());
-        let guards = strictest_mode(guards.iter().flatten().map(|it| it.mode.as_str()));
-        let modes = [
-            (Feature::Cache, snapshot.cache(name).map(|it| it.mode())),
-            (
-                Feature::Overload,
-                snapshot.overload(name).map(|it| it.settings().mode),
-            ),
-            (Feature::Guards, guards),
-            (
-                Feature::RateRules,
-                strictest_mode(route.flows.flows().iter().map(|it| it.mode)),
-            ),
-            (Feature::Bin, snapshot.bins.get(name).map(|_| Mode::Enforce)),
-        ];
-        let modes = modes.map(|(it, mode)| FeatureMode::new(name, it, mode.unwrap_or(Mode::Off)));
-        report.features.extend(modes);
+        report.features.extend(feature_modes(snapshot, route));
     }
     report.next = Next::of(&report);
     report
 }
 
-fn strictest_mode<'a>(modes: impl Iterator<Item = &'a str> + Clone) -> Option<Mode> {
-    let mut all = [Mode::Enforce, Mode::Observe].into_iter();
-    all.find(|mode| modes.clone().any(|it| it == mode.as_str()))
+/// The mode of each feature in one cluster. A feature that is not configured is off.
+fn feature_modes(snapshot: &RoutingSnapshot, route: &Route) -> [FeatureMode; 5] {
+    let name = &*route.name;
+    let guards = snapshot.guards(name).map(|it| it.table().status());
+    let guard_modes = guards
+        .iter()
+        .flatten()
+        .filter_map(|it| parse_mode(&it.mode));
+    let cache = snapshot.cache(name).map(|it| it.mode());
+    let overload = snapshot.overload(name).map(|it| it.settings().mode);
+    let rules = route.flows.flows();
+    let rule_modes = rules.iter().filter_map(|it| parse_mode(it.mode));
+    let bin = snapshot.bins.contains_key(name).then_some(Mode::Enforce);
+    let modes = [
+        (Feature::Cache, cache),
+        (Feature::Overload, overload),
+        (Feature::Guards, strictest(guard_modes)),
+        (Feature::RateRules, strictest(rule_modes)),
+        (Feature::Bin, bin),
+    ];
+    modes.map(|(feature, mode)| FeatureMode::new(name, feature, mode.unwrap_or(Mode::Off)))
+}
+
+/// The status of a guard or a rate rule has only the name of its mode.
+fn parse_mode(name: &str) -> Option<Mode> {
+    let all = [Mode::Enforce, Mode::Observe, Mode::Off];
+    all.into_iter().find(|mode| mode.as_str() == name)
+}
+
+fn strictest(modes: impl Iterator<Item = Mode>) -> Option<Mode> {
+    modes.max_by_key(|mode| match mode {
+        Mode::Off => 0,
+        Mode::Observe => 1,
+        Mode::Enforce => 2,
+    })
 }
