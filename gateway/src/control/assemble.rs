@@ -23,8 +23,8 @@ use sluice_proxy::listener::{ClientCertificates, ServerIdentity, TlsError, TlsSo
 use sluice_proxy::upstream::{Cluster, DiscoverySpec, UpstreamError};
 
 use super::authenticator::{self, AuthenticatorError};
-use super::cache_lending::Lending;
-use super::cache_memory::{claim, fitted_cache};
+use super::cache_lending::{Lending, Member};
+use super::cache_memory::{fitted_cache, lending_sizes};
 use super::digest::Digest;
 use super::guards::GuardStores;
 use super::lower::{
@@ -191,7 +191,7 @@ impl Assembler {
             .iter()
             .map(|next| (next.plan.name.clone(), self.cache(next, config, rules)))
             .collect();
-        self.divide_room(config, rules);
+        self.divide_cache_budget(config, rules);
         self.overloads = overloads
             .into_iter()
             .map(|(name, settings)| (name.clone(), self.overload(&name, settings)))
@@ -281,10 +281,12 @@ impl Assembler {
         cache
     }
 
-    fn divide_room(&self, config: &GatewayConfig, rules: &RuleSet) {
-        let caches = self.caches.iter();
-        let claims = caches.map(|(name, cache)| (Arc::clone(cache), claim(config, rules, name)));
-        self.lending.replace(claims.collect());
+    fn divide_cache_budget(&self, config: &GatewayConfig, rules: &RuleSet) {
+        let members = self.caches.iter().map(|(name, cache)| Member {
+            cache: Arc::clone(cache),
+            sizes: lending_sizes(config, rules, name),
+        });
+        self.lending.replace(members.collect());
     }
 
     pub(super) fn use_memory(&self, memory: Arc<Memory>) {

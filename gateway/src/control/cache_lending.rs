@@ -12,9 +12,9 @@ use sluice_core::runtime::clock;
 const NEED_MIN: u64 = 32 << 20;
 
 /// The sizes of one cache, in bytes.
-#[derive(Clone, Copy)]
-pub(super) struct Claim {
-    /// Its part of the room, in proportion to `limit`.
+#[derive(Clone, Copy, Default)]
+pub(super) struct CacheSizes {
+    /// Its part of the budget of all caches, in proportion to `limit`.
     pub(super) share: u64,
     /// The `memoryLimit` of its policy. Zero for a cache that neither lends nor borrows.
     pub(super) limit: u64,
@@ -22,7 +22,9 @@ pub(super) struct Claim {
     pub(super) peak: u64,
 }
 
-impl Claim {
+impl CacheSizes {
+    /// Twice the peak, rounded up to a power of two, but at most `limit`.
+    ///
     /// It grows in steps, because a feed that does not fit lists again after each change of a limit.
     fn need(self) -> u64 {
         let doubled = self.peak.saturating_mul(2).max(NEED_MIN);
@@ -34,14 +36,20 @@ impl Claim {
         self.share.saturating_sub(self.need())
     }
 
-    fn lack(self) -> u64 {
+    fn shortfall(self) -> u64 {
         self.need().saturating_sub(self.share)
     }
 }
 
-/// The caches that divide the process's room.
+/// A cache that may lend or borrow memory.
+pub(super) struct Member {
+    pub(super) cache: Arc<Cache>,
+    pub(super) sizes: CacheSizes,
+}
+
+/// The caches that divide the process's budget.
 #[derive(Default)]
-pub(super) struct Lending(Mutex<Vec<(Arc<Cache>, Claim)>>);
+pub(super) struct Lending(Mutex<Vec<Member>>);
 
 impl Lending {
     /// Follows the caches' sizes until it is dropped.
@@ -60,39 +68,43 @@ impl Lending {
         lending
     }
 
-    pub(super) fn replace(&self, caches: Vec<(Arc<Cache>, Claim)>) {
-        *self.0.lock() = caches;
+    pub(super) fn replace(&self, members: Vec<Member>) {
+        *self.0.lock() = members;
         self.assign();
     }
 
     fn assign(&self) {
-        let mut caches = self.0.lock();
-        for (cache, claim) in caches.iter_mut() {
-            claim.peak = claim.peak.max(cache.wanted_bytes());
+        let mut members = self.0.lock();
+        for Member { cache, sizes } in members.iter_mut() {
+            sizes.peak = sizes.peak.max(cache.wanted_bytes());
         }
-        let claims = Vec::from_iter(caches.iter().map(|(_, claim)| *claim));
-        for ((cache, claim), limit) in caches.iter().zip(limits(&claims)) {
-            cache.assign_memory_limit((claim.limit > 0).then_some(limit));
+        let all_sizes = Vec::from_iter(members.iter().map(|member| member.sizes));
+        for (Member { cache, sizes }, limit) in members.iter().zip(limits(&all_sizes)) {
+            cache.assign_memory_limit((sizes.limit > 0).then_some(limit));
         }
     }
 }
 
-/// Nothing is lent unless a cache lacks it.
-fn limits(claims: &[Claim]) -> Vec<u64> {
-    let sum = |of: fn(Claim) -> u64| {
-        claims
+/// The memory limit of each cache. Lenders give in proportion to what they can spare, and borrowers
+/// get in proportion to their shortfall.
+fn limits(caches: &[CacheSizes]) -> Vec<u64> {
+    let sum = |of: fn(CacheSizes) -> u64| {
+        caches
             .iter()
-            .map(|claim| u128::from(of(*claim)))
+            .map(|sizes| u128::from(of(*sizes)))
             .sum::<u128>()
     };
-    let spare = sum(Claim::spare);
-    let lack = sum(Claim::lack);
-    let limit = |claim: &Claim| {
-        let borrowed = spare.min(lack) * u128::from(claim.lack()) / lack.max(1);
-        let lent = (spare.min(lack) * u128::from(claim.spare())).div_ceil(spare.max(1));
-        u64::try_from(u128::from(claim.share) + borrowed - lent).unwrap_or(claim.share)
+    let spare = sum(CacheSizes::spare);
+    let shortfall = sum(CacheSizes::shortfall);
+    // Nothing is lent unless a cache needs it.
+    let moved = spare.min(shortfall);
+    let limit = |sizes: &CacheSizes| {
+        // Borrowing rounds down and lending rounds up, so the limits stay within the sum of the shares.
+        let borrowed = moved * u128::from(sizes.shortfall()) / shortfall.max(1);
+        let lent = (moved * u128::from(sizes.spare())).div_ceil(spare.max(1));
+        u64::try_from(u128::from(sizes.share) + borrowed - lent).unwrap_or(sizes.share)
     };
-    claims.iter().map(limit).collect()
+    caches.iter().map(limit).collect()
 }
 
 #[cfg(test)]
@@ -101,14 +113,14 @@ mod tests {
 
     /// From the share, limit and peak of each cache, all in MiB.
     fn limits_of(caches: &[(u64, u64, u64)]) -> Vec<u64> {
-        let claims = Vec::from_iter(caches.iter().map(|(share, limit, peak)| Claim {
+        let all_sizes = Vec::from_iter(caches.iter().map(|(share, limit, peak)| CacheSizes {
             share: share << 20,
             limit: limit << 20,
             peak: peak << 20,
         }));
-        let limits = limits(&claims);
-        let room: u64 = claims.iter().map(|claim| claim.share).sum();
-        assert!(limits.iter().sum::<u64>() <= room);
+        let limits = limits(&all_sizes);
+        let budget: u64 = all_sizes.iter().map(|sizes| sizes.share).sum();
+        assert!(limits.iter().sum::<u64>() <= budget);
         limits.into_iter().map(|limit| limit >> 20).collect()
     }
 

@@ -1,7 +1,13 @@
-//! Keeps the watch caches small enough to leave room for the rest of the process.
+//! Keeps the watch caches small enough to leave memory for the rest of the process.
 //!
 //! A cache that filled the process would make it shed lists and watches for good, whereas a
-//! resource that does not fit in the cache is only forwarded. The chart's notes repeat these sums.
+//! resource that does not fit in the cache is only forwarded.
+//!
+//! The caches of all clusters have one budget, which follows from the process's memory limit. If
+//! their policies' limits add up to more, each cache gets a proportional share of the budget.
+//!
+//! The Helm chart prints the same advice without running the binary, so its `_memory.tpl` repeats
+//! [`replica_bytes`]. A test compares their constants.
 
 use std::sync::LazyLock;
 
@@ -9,7 +15,7 @@ use sluice_cache::Settings;
 use sluice_config::{ByteSize, GatewayConfig, Mode, RuleSet};
 use sluice_core::runtime::memory::Source;
 
-use super::cache_lending::Claim;
+use super::cache_lending::CacheSizes;
 use super::lower::lower_cache;
 
 /// For the process itself, and the connections and watches of [`NODES_PER_RESERVE`] nodes.
@@ -34,15 +40,16 @@ pub(crate) fn replica_bytes(cache_bytes: u64, nodes: u64) -> u64 {
     cache.saturating_add(reserve).saturating_add(TABLES_BYTES)
 }
 
-/// The inverse of [`replica_bytes`] for few nodes, except that a small process gives half. It leaves
-/// the tables out, because a smaller cache would move load to the apiservers of a site that works.
-fn room_within(process_bytes: u64) -> u64 {
+/// The caches' budget in a process of this size: the inverse of [`replica_bytes`] for few nodes, but
+/// at least half of the process. It does not subtract [`TABLES_BYTES`], because a smaller cache would
+/// move load to the apiservers of a site that works.
+fn budget_within(process_bytes: u64) -> u64 {
     (process_bytes.saturating_sub(RESERVE_BYTES) / 3 * 2).max(process_bytes / 2)
 }
 
-/// What all caches together may take; `None` if the process has no limit.
-fn room(config: &GatewayConfig, cgroup_limit: Option<u64>) -> Option<u64> {
-    gateway_limit(config, cgroup_limit).map(room_within)
+/// The bytes that all caches together may use; `None` if the process has no limit.
+fn cache_budget(config: &GatewayConfig, cgroup_limit: Option<u64>) -> Option<u64> {
+    gateway_limit(config, cgroup_limit).map(budget_within)
 }
 
 /// The process's limit, without what its metastore is known to take.
@@ -56,8 +63,8 @@ fn gateway_limit(config: &GatewayConfig, cgroup_limit: Option<u64>) -> Option<u6
     configured.or(beside_store)
 }
 
-/// The sum of the policies' limits.
-fn wanted(rules: &RuleSet) -> u64 {
+/// The sum of `memoryLimit` over the cache policies that are not off.
+fn total_of_limits(rules: &RuleSet) -> u64 {
     let specs = rules.caches.iter().map(|policy| &policy.spec);
     specs
         .filter(|spec| spec.mode != Mode::Off)
@@ -65,29 +72,36 @@ fn wanted(rules: &RuleSet) -> u64 {
         .fold(0, u64::saturating_add)
 }
 
-/// One cache's part of `room`. A cache that only guards read has no policy, and is not in `wanted`.
-fn share(limit: u64, wanted: u64, room: u64) -> u64 {
-    let part = u128::from(room) * u128::from(limit) / u128::from(wanted.max(limit).max(1));
-    u64::try_from(part).map_or(limit, |part| part.min(limit))
+/// The part of `budget` for a cache with `limit`, among caches whose limits add up to `total`. It is
+/// never more than `limit`.
+fn share_of_budget(limit: u64, total: u64, budget: u64) -> u64 {
+    // A cache that only guards read has no policy, so `total` does not include it and may be zero.
+    let total = total.max(limit).max(1);
+    let share = u128::from(budget) * u128::from(limit) / u128::from(total);
+    u64::try_from(share).map_or(limit, |share| share.min(limit))
 }
 
 /// The settings of a cluster's cache, with a limit that fits in this process.
 pub(super) fn fitted_cache(config: &GatewayConfig, rules: &RuleSet, cluster: &str) -> Settings {
     let mut settings = lower_cache(rules, cluster);
-    if let Some(room) = room(config, *CGROUP_LIMIT) {
-        settings.memory_limit = share(settings.memory_limit, wanted(rules), room);
+    if let Some(budget) = cache_budget(config, *CGROUP_LIMIT) {
+        let total = total_of_limits(rules);
+        settings.memory_limit = share_of_budget(settings.memory_limit, total, budget);
     }
     settings
 }
 
-/// What a cluster's cache may lend or borrow: nothing without a policy or a limit of the process.
-pub(super) fn claim(config: &GatewayConfig, rules: &RuleSet, cluster: &str) -> Claim {
+/// The sizes from which a cluster's cache lends or borrows memory. They are zero, so that it does
+/// neither, if it has no policy or the process has no limit.
+pub(super) fn lending_sizes(config: &GatewayConfig, rules: &RuleSet, cluster: &str) -> CacheSizes {
     let mut specs = rules.caches.iter().map(|policy| &policy.spec);
     let spec = specs.find(|spec| spec.cluster.as_str() == cluster && spec.mode != Mode::Off);
-    let sizes = spec.zip(room(config, *CGROUP_LIMIT));
-    let (limit, room) = sizes.map_or((0, 0), |(spec, room)| (spec.memory_limit.bytes(), room));
-    Claim {
-        share: share(limit, wanted(rules), room),
+    let (Some(spec), Some(budget)) = (spec, cache_budget(config, *CGROUP_LIMIT)) else {
+        return CacheSizes::default();
+    };
+    let limit = spec.memory_limit.bytes();
+    CacheSizes {
+        share: share_of_budget(limit, total_of_limits(rules), budget),
         limit,
         peak: 0,
     }
@@ -95,20 +109,23 @@ pub(super) fn claim(config: &GatewayConfig, rules: &RuleSet, cluster: &str) -> C
 
 /// A warning if the process has less memory than is advised for its caches.
 pub(crate) fn warning(config: &GatewayConfig, rules: &RuleSet) -> Option<String> {
-    shortage(gateway_limit(config, *CGROUP_LIMIT)?, wanted(rules))
+    shortage(
+        gateway_limit(config, *CGROUP_LIMIT)?,
+        total_of_limits(rules),
+    )
 }
 
-fn shortage(limit: u64, wanted: u64) -> Option<String> {
-    let advised = replica_bytes(wanted, 0);
+fn shortage(limit: u64, cache_bytes: u64) -> Option<String> {
+    let advised = replica_bytes(cache_bytes, 0);
     if limit >= advised {
         return None;
     }
-    let room = room_within(limit);
-    let problem = if wanted > room {
+    let budget = budget_within(limit);
+    let problem = if cache_bytes > budget {
         format!(
             "the watch cache gets {}Mi of its memoryLimit of {}Mi, to leave room for the rest of the process",
-            room >> 20,
-            wanted >> 20,
+            budget >> 20,
+            cache_bytes >> 20,
         )
     } else {
         format!(
@@ -116,7 +133,7 @@ fn shortage(limit: u64, wanted: u64) -> Option<String> {
             limit >> 20,
         )
     };
-    let alternative = if wanted > 0 {
+    let alternative = if cache_bytes > 0 {
         ", or lower memoryLimit in the CachePolicy"
     } else {
         ""
@@ -138,14 +155,14 @@ mod tests {
         assert_eq!(replica_bytes(GIB, 0), 5 * GIB / 2);
         assert_eq!(replica_bytes(7 * GIB, 5000), 16 * GIB);
         for cache in [GIB, 3 * GIB / 2, 40 * GIB] {
-            assert_eq!(room_within(replica_bytes(cache, 1) - TABLES_BYTES), cache);
+            assert_eq!(budget_within(replica_bytes(cache, 1) - TABLES_BYTES), cache);
             assert_eq!(shortage(replica_bytes(cache, 1), cache), None);
         }
     }
 
     #[test]
     fn a_limit_without_room_for_the_tables_keeps_its_cache_and_gets_a_warning() {
-        assert_eq!(room_within(2 * GIB), GIB);
+        assert_eq!(budget_within(2 * GIB), GIB);
         for (limit, cache, problem, advice) in [
             (
                 2 * GIB,
@@ -162,15 +179,28 @@ mod tests {
     }
 
     #[test]
-    fn caches_shrink_in_proportion_and_never_grow() {
-        assert_eq!(share(6 * GIB, 8 * GIB, 4 * GIB), 3 * GIB);
-        assert_eq!(share(GIB, 2 * GIB, 4 * GIB), GIB);
-        assert_eq!(share(GIB, 0, GIB / 4), GIB / 4);
-        assert_eq!(share(u64::MAX, u64::MAX, GIB), GIB);
+    fn the_helm_chart_advises_the_same_size() {
+        let chart = include_str!("../../../config/deploy/helm/sluice/templates/_memory.tpl");
+        let fixed = replica_bytes(0, 0) >> 20;
+        let reserve = RESERVE_BYTES >> 20;
+        for text in [
+            format!("add (div (mul $cache 3) 2) {fixed} "),
+            format!("{reserve}Mi more for each further {NODES_PER_RESERVE}."),
+        ] {
+            assert!(chart.contains(&text), "{text}");
+        }
     }
 
     #[test]
-    fn the_room_follows_the_configured_limit_or_else_the_cgroup() {
+    fn caches_shrink_in_proportion_and_never_grow() {
+        assert_eq!(share_of_budget(6 * GIB, 8 * GIB, 4 * GIB), 3 * GIB);
+        assert_eq!(share_of_budget(GIB, 2 * GIB, 4 * GIB), GIB);
+        assert_eq!(share_of_budget(GIB, 0, GIB / 4), GIB / 4);
+        assert_eq!(share_of_budget(u64::MAX, u64::MAX, GIB), GIB);
+    }
+
+    #[test]
+    fn the_budget_follows_the_configured_limit_or_else_the_cgroup() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("g.yaml");
         let store = "metastore: {dataDir: d, memoryLimit: 1Gi}";
@@ -189,7 +219,7 @@ mod tests {
             );
             std::fs::write(&file, text).unwrap();
             let config = sluice_config::load_process(&file).unwrap();
-            assert_eq!(room(&config, cgroup), expected, "{settings}");
+            assert_eq!(cache_budget(&config, cgroup), expected, "{settings}");
         }
     }
 }
