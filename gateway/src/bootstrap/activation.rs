@@ -84,9 +84,15 @@ pub enum ActivationError {
     },
 }
 
+/// A socket from the supervisor, and the listener that it is for.
+pub(super) struct ActivatedSocket {
+    pub(super) role: Role,
+    pub(super) socket: TcpListener,
+}
+
 /// Takes the supervisor's sockets for the listeners in `roles`. It removes environment variables,
 /// so it must be called before any thread is started.
-pub(super) fn take(roles: &[Role]) -> Result<Vec<(Role, TcpListener)>, ActivationError> {
+pub(super) fn take(roles: &[Role]) -> Result<Vec<ActivatedSocket>, ActivationError> {
     let pid = std::process::id().to_string();
     // The variables may have been inherited from a parent that they were meant for.
     if std::env::var("LISTEN_PID").ok().as_deref() != Some(&pid) {
@@ -108,7 +114,7 @@ pub(super) fn take(roles: &[Role]) -> Result<Vec<(Role, TcpListener)>, Activatio
             name: (*names.get(index).unwrap_or(&"")).to_owned(),
             why: error.to_string(),
         })?;
-        taken.push((role, socket));
+        taken.push(ActivatedSocket { role, socket });
     }
     Ok(taken)
 }

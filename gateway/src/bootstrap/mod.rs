@@ -48,7 +48,6 @@ mod store_slot;
 mod warm_up;
 
 use std::io::Write as _;
-use std::net::TcpListener;
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::Arc;
@@ -62,6 +61,7 @@ use sluice_metastore::store::{PreloadedStore, Store};
 use sluice_observe::telemetry::{LogFormat, TraceOptions, Traces, init_logs};
 use tokio::runtime::Handle;
 
+use self::activation::ActivatedSocket;
 use self::dev::DevServer;
 use self::handover::{HandoverClient, PassedSocket};
 use self::notify::notify;
@@ -117,11 +117,7 @@ pub(crate) fn run_with(
     }
     let runtime = gateway_runtime(&loaded.process)?;
     let result = runtime.block_on(run_until_shutdown(
-        config,
-        loaded,
-        (upgrade, activated),
-        greeting,
-        dev,
+        config, loaded, upgrade, activated, greeting, dev,
     ));
     shutdown::shut_down(runtime, &result);
     result
@@ -132,7 +128,8 @@ pub(crate) fn run_with(
 async fn run_until_shutdown(
     config: &Path,
     loaded: Loaded,
-    (upgrade, activated): (bool, Vec<(Role, TcpListener)>),
+    upgrade: bool,
+    activated: Vec<ActivatedSocket>,
     greeting: Option<String>,
     mut dev: Option<DevServer>,
 ) -> Result<Ended, BootstrapError> {

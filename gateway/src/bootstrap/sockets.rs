@@ -14,6 +14,7 @@ use sluice_core::net::networks::Networks;
 use sluice_proxy::listener::{BindError, Listener, ListenerOptions};
 use tokio::net::TcpSocket;
 
+use super::activation::ActivatedSocket;
 use super::descriptors::Shares;
 use super::handover::PassedSocket;
 use super::{BootstrapError, lower_etcd};
@@ -83,7 +84,7 @@ impl Sockets {
     pub(super) fn bind(
         config: &GatewayConfig,
         mut inherited: Vec<PassedSocket>,
-        mut activated: Vec<(Role, TcpListener)>,
+        mut activated: Vec<ActivatedSocket>,
     ) -> Result<Self, BootstrapError> {
         let mut take =
             |role, address| acquire(role, resolve(address), &mut inherited, &mut activated);
@@ -187,7 +188,7 @@ fn acquire(
     role: Role,
     address: SocketAddr,
     inherited: &mut Vec<PassedSocket>,
-    activated: &mut Vec<(Role, TcpListener)>,
+    activated: &mut Vec<ActivatedSocket>,
 ) -> Result<PassedSocket, BindError> {
     let is_match = |passed: &PassedSocket| match &passed.name {
         Some(name) => name == role.name(),
@@ -196,8 +197,8 @@ fn acquire(
     if let Some(index) = inherited.iter().position(is_match) {
         return Ok(inherited.swap_remove(index));
     }
-    if let Some(index) = activated.iter().position(|(other, _)| *other == role) {
-        let (_, socket) = activated.swap_remove(index);
+    if let Some(index) = activated.iter().position(|other| other.role == role) {
+        let socket = activated.swap_remove(index).socket;
         let at = socket.local_addr().ok();
         if at != Some(address) {
             let listener = role.name();

@@ -128,6 +128,14 @@ struct PreparedCluster {
     flows: Arc<FlowTable>,
 }
 
+/// The route of the embedded API server, which has been built but not applied.
+struct PreparedApi {
+    route: Route,
+    hosts: Vec<String>,
+    is_default: bool,
+    authn: AuthenticatorEntry,
+}
+
 impl Assembler {
     pub(super) fn new(live: Arc<LiveState>, local: Option<Target>) -> Self {
         Assembler {
@@ -212,9 +220,10 @@ impl Assembler {
             self.clusters.insert(name.clone(), next.cluster);
             self.authenticators.insert(name, next.authn);
         }
-        if let Some((route, hosts, is_default, authn)) = api {
-            self.authenticators.insert(LOCAL_CLUSTER.to_owned(), authn);
-            routes.push((route, hosts, is_default));
+        if let Some(api) = api {
+            self.authenticators
+                .insert(LOCAL_CLUSTER.to_owned(), api.authn);
+            routes.push((api.route, api.hosts, api.is_default));
         }
         self.bins = bins
             .into_iter()
@@ -356,14 +365,12 @@ impl Assembler {
         clusters.collect()
     }
 
-    /// The embedded API server's route, its hosts, whether it is the default, and its
-    /// authenticator.
-    #[expect(clippy::type_complexity, reason = "the parts of one route, used once")]
+    /// `None` if the configuration has no embedded API server.
     fn prepare_api(
         &self,
         config: &GatewayConfig,
         flows: &[sluice_policy::rules::RateRule],
-    ) -> Result<Option<(Route, Vec<String>, bool, AuthenticatorEntry)>, AssembleError> {
+    ) -> Result<Option<PreparedApi>, AssembleError> {
         let Some(plan) = lower_api(config) else {
             return Ok(None);
         };
@@ -375,7 +382,12 @@ impl Assembler {
             authenticator: Arc::clone(&authn.authenticator),
             flows: Arc::new(FlowTable::new(flows, LOCAL_CLUSTER, &self.live)?),
         };
-        Ok(Some((route, plan.hosts, plan.is_default, authn)))
+        Ok(Some(PreparedApi {
+            route,
+            hosts: plan.hosts,
+            is_default: plan.is_default,
+            authn,
+        }))
     }
 
     /// Builds a cluster's authenticator, or reuses the active one if nothing about it has changed.
@@ -549,15 +561,15 @@ pub(super) fn listen_spec(
 
 /// Reads and checks a cluster's serving certificate, if it has one.
 fn serving_identity(plan: &ClusterPlan) -> Result<Option<ServerIdentity>, AssembleError> {
-    let Some((cert_file, key_file)) = &plan.serving else {
+    let Some(serving) = &plan.serving else {
         return Ok(None);
     };
     let identity = ServerIdentity {
-        certificate_pem: read(cert_file)?,
-        key_pem: read(key_file)?,
+        certificate_pem: read(&serving.certificate)?,
+        key_pem: read(&serving.key)?,
         names: plan.hosts.clone(),
     };
-    match check_identity(&identity, cert_file, key_file) {
+    match check_identity(&identity, &serving.certificate, &serving.key) {
         Ok(()) => Ok(Some(identity)),
         Err(source) => Err(AssembleError::Serving {
             name: plan.name.clone(),

@@ -21,23 +21,47 @@ enum Read {
     Live,
 }
 
-/// A configuration key, its file if it is set, what that is used for, and when it is read.
-type ConfiguredFile<'a> = (&'static str, Option<&'a FilePath>, Usage, Read);
+/// A configuration key that can name a certificate file.
+#[derive(Clone, Copy)]
+struct ConfiguredFile<'a> {
+    key: &'static str,
+    /// `None` if the key is not set.
+    path: Option<&'a FilePath>,
+    usage: Usage,
+    read: Read,
+}
+
+fn entry<'a>(
+    key: &'static str,
+    path: Option<&'a FilePath>,
+    usage: Usage,
+    read: Read,
+) -> ConfiguredFile<'a> {
+    ConfiguredFile {
+        key,
+        path,
+        usage,
+        read,
+    }
+}
 
 /// Lists the certificates of the gateway and of every cluster, for the metric. Blocking.
 pub(super) fn list(config: &GatewayConfig, rules: &RuleSet) -> Vec<Certificate> {
     let mut all = Vec::new();
-    let mut add = |cluster: &str, (key, file, _, read): ConfiguredFile<'_>| {
-        let Some(mut pem) = file.map(file_or_inline) else {
+    let mut add = |cluster: &str, file: ConfiguredFile<'_>| {
+        let Some(mut pem) = file.path.map(file_or_inline) else {
             return;
         };
-        if read == AtReload
+        if file.read == AtReload
             && let Ok(bytes) = pem.read()
         {
             pem = FileOrInline::inline(pem.location().to_owned(), bytes.into());
         }
-        let cluster = cluster.to_owned();
-        all.push(Certificate { cluster, key, pem });
+        all.push(Certificate {
+            cluster: cluster.to_owned(),
+            key: file.key,
+            pem,
+        });
     };
     for file in [listener_files(config), other_files(config)].concat() {
         add("", file);
@@ -65,11 +89,11 @@ pub(super) fn of_cluster(cluster: &UpstreamCluster) -> Vec<CertificateFile> {
 }
 
 fn to_check(prefix: &str, files: Vec<ConfiguredFile<'_>>) -> Vec<CertificateFile> {
-    let configured = files.into_iter().filter_map(|(key, file, usage, _)| {
+    let configured = files.into_iter().filter_map(|file| {
         Some(CertificateFile {
-            key: format!("{prefix}{key}"),
-            file: file_or_inline(file?),
-            usage,
+            key: format!("{prefix}{}", file.key),
+            file: file_or_inline(file.path?),
+            usage: file.usage,
         })
     });
     configured.collect()
@@ -82,14 +106,14 @@ fn listener_files(config: &GatewayConfig) -> Vec<ConfiguredFile<'_>> {
     let webhook = config.guard_webhook.as_ref().map(|webhook| &webhook.tls);
     let etcd = config.metastore.as_ref().and_then(|store| store.etcd.as_ref()?.tls.as_ref());
     vec![
-        ("listen.tls.certFile", Some(&listen.cert_file), Server, AtReload),
-        ("listen.tls.clientCAFile", listen.client_ca_file.as_ref(), Authorities, AtReload),
-        ("admin.tls.certFile", admin.map(|tls| &tls.cert_file), Server, AtReload),
-        ("admin.tls.clientCAFile", admin.map(|tls| &tls.client_ca_file), Authorities, AtReload),
-        (WEBHOOK_KEY, webhook.map(|tls| &tls.cert_file), Server, AtReload),
-        ("guardWebhook.tls.clientCAFile", webhook.map(|tls| &tls.client_ca_file), Authorities, AtReload),
-        ("metastore.etcd.tls.clientCAFile", etcd.map(|tls| &tls.client_ca_file), Authorities, Live),
-        ("metastore.etcd.tls.certFile", etcd.map(|tls| &tls.cert_file), Server, Live),
+        entry("listen.tls.certFile", Some(&listen.cert_file), Server, AtReload),
+        entry("listen.tls.clientCAFile", listen.client_ca_file.as_ref(), Authorities, AtReload),
+        entry("admin.tls.certFile", admin.map(|tls| &tls.cert_file), Server, AtReload),
+        entry("admin.tls.clientCAFile", admin.map(|tls| &tls.client_ca_file), Authorities, AtReload),
+        entry(WEBHOOK_KEY, webhook.map(|tls| &tls.cert_file), Server, AtReload),
+        entry("guardWebhook.tls.clientCAFile", webhook.map(|tls| &tls.client_ca_file), Authorities, AtReload),
+        entry("metastore.etcd.tls.clientCAFile", etcd.map(|tls| &tls.client_ca_file), Authorities, Live),
+        entry("metastore.etcd.tls.certFile", etcd.map(|tls| &tls.cert_file), Server, Live),
     ]
 }
 
@@ -101,13 +125,13 @@ fn other_files(config: &GatewayConfig) -> Vec<ConfiguredFile<'_>> {
     let engine = store.and_then(|store| store.engine.as_ref()?.tls.as_ref());
     let replica = store.and_then(|store| store.replica.as_ref()?.tls.as_ref());
     vec![
-        ("api.clientCAFile", api.and_then(|api| api.client_ca_file.as_ref()), Authorities, AtReload),
-        ("globalLimits.tls.certFile", limits.map(|tls| &tls.cert_file), Client, Live),
-        ("globalLimits.tls.caFile", limits.map(|tls| &tls.ca_file), Authorities, Live),
-        ("metastore.engine.tls.certFile", engine.and_then(|tls| tls.cert_file.as_ref()), Client, Live),
-        ("metastore.engine.tls.caFile", engine.map(|tls| &tls.ca_file), Authorities, Live),
-        ("metastore.replica.tls.certFile", replica.map(|tls| &tls.cert_file), Client, Live),
-        ("metastore.replica.tls.caFile", replica.map(|tls| &tls.ca_file), Authorities, Live),
+        entry("api.clientCAFile", api.and_then(|api| api.client_ca_file.as_ref()), Authorities, AtReload),
+        entry("globalLimits.tls.certFile", limits.map(|tls| &tls.cert_file), Client, Live),
+        entry("globalLimits.tls.caFile", limits.map(|tls| &tls.ca_file), Authorities, Live),
+        entry("metastore.engine.tls.certFile", engine.and_then(|tls| tls.cert_file.as_ref()), Client, Live),
+        entry("metastore.engine.tls.caFile", engine.map(|tls| &tls.ca_file), Authorities, Live),
+        entry("metastore.replica.tls.certFile", replica.map(|tls| &tls.cert_file), Client, Live),
+        entry("metastore.replica.tls.caFile", replica.map(|tls| &tls.ca_file), Authorities, Live),
     ]
 }
 
@@ -117,12 +141,12 @@ fn cluster_files(spec: &ClusterSpec) -> Vec<ConfiguredFile<'_>> {
     let token = spec.credentials.as_ref().and_then(|own| own.token_file.as_ref());
     let front_proxy = spec.clients.front_proxy.as_ref();
     vec![
-        ("spec.serving.certFile", spec.serving.as_ref().map(|tls| &tls.cert_file), Server, AtReload),
-        ("spec.credentials.clientCertFile", client_cert, Client, Live),
-        (Certificate::TOKEN, token, Token, Live),
-        ("spec.clients.frontProxy.caFile", front_proxy.map(|proxy| &proxy.ca_file), Authorities, AtReload),
-        ("spec.clients.servingCAFile", spec.clients.serving_ca_file.as_ref(), Authorities, Live),
-        ("spec.tls.caFile", spec.tls.as_ref().map(|tls| &tls.ca_file), Authorities, Live),
-        ("spec.clients.clientCAFile", spec.clients.client_ca_file.as_ref(), Authorities, AtReload),
+        entry("spec.serving.certFile", spec.serving.as_ref().map(|tls| &tls.cert_file), Server, AtReload),
+        entry("spec.credentials.clientCertFile", client_cert, Client, Live),
+        entry(Certificate::TOKEN, token, Token, Live),
+        entry("spec.clients.frontProxy.caFile", front_proxy.map(|proxy| &proxy.ca_file), Authorities, AtReload),
+        entry("spec.clients.servingCAFile", spec.clients.serving_ca_file.as_ref(), Authorities, Live),
+        entry("spec.tls.caFile", spec.tls.as_ref().map(|tls| &tls.ca_file), Authorities, Live),
+        entry("spec.clients.clientCAFile", spec.clients.client_ca_file.as_ref(), Authorities, AtReload),
     ]
 }

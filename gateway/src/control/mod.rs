@@ -176,7 +176,7 @@ impl Control {
                 {
                     return Err(nulls.into());
                 }
-                Control::build(config.clone(), &rules, digest, (live, local), options)
+                Control::build(config.clone(), &rules, digest, live, local, options)
             });
         let error = match result {
             Ok(control) => return Ok(control),
@@ -193,13 +193,7 @@ impl Control {
         // The active rules are not those on disk. An empty digest matches no files, so that every
         // reload tries the files again.
         let empty_digest = Digest::of([]);
-        match Control::build(
-            config,
-            &last_good_rules,
-            empty_digest,
-            (live, local),
-            options,
-        ) {
+        match Control::build(config, &last_good_rules, empty_digest, live, local, options) {
             Ok(control) => {
                 let message = error.to_string();
                 tracing::error!(
@@ -222,7 +216,8 @@ impl Control {
         config: Sourced<GatewayConfig>,
         rules: &RuleSet,
         active_digest: Digest,
-        (live, local): (&Arc<LiveState>, Option<&Target>),
+        live: &Arc<LiveState>,
+        local: Option<&Target>,
         options: ControlOptions,
     ) -> Result<Self, AssembleError> {
         let only_tls13 = config.tls_min_version == sluice_config::TlsVersion::VersionTLS13;

@@ -18,8 +18,13 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// The attempts span about ten minutes, for a cluster that starts after its gateway.
 const ATTEMPTS_MAX: u32 = 7;
 
-/// A rule's ID and a resource that it names.
-type RuleResource = (String, ResourceName);
+/// A resource that a rule names.
+#[derive(Clone)]
+struct RuleResource {
+    /// The rule's ID.
+    rule: String,
+    resource: ResourceName,
+}
 
 /// Starts the checks; dropping the handles stops them.
 pub(super) fn spawn_checks(
@@ -29,7 +34,10 @@ pub(super) fn spawn_checks(
     let names = rules.clusters.iter().map(|it| it.metadata.name.as_str());
     let checks = names.filter_map(|name| {
         let named = Some(rules.custom_resources(name)).filter(|it| !it.is_empty())?;
-        let checking = check(name.to_owned(), cluster(name)?, named);
+        let named = named
+            .into_iter()
+            .map(|(rule, resource)| RuleResource { rule, resource });
+        let checking = check(name.to_owned(), cluster(name)?, named.collect());
         Some(AbortOnDropHandle::new(tokio::spawn(checking)))
     });
     checks.collect()
@@ -64,7 +72,7 @@ fn is_permanent(error: &Error) -> bool {
 fn may_be_in_group(name: &ResourceName, group: &str) -> bool {
     match &name.group {
         Part::Any => true,
-        Part::Is(it) => it == group,
+        Part::Is(named) => named == group,
     }
 }
 
@@ -79,7 +87,7 @@ async fn warnings(
     for [group, version] in apis {
         if !missing
             .iter()
-            .any(|(_, name)| may_be_in_group(name, &group))
+            .any(|named| may_be_in_group(&named.resource, &group))
         {
             continue;
         }
@@ -90,11 +98,13 @@ async fn warnings(
             continue;
         };
         for resource in resources {
-            missing.retain(|(_, name)| !name.matches_discovered(&group, &resource.name));
+            missing.retain(|named| !named.resource.matches_discovered(&group, &resource.name));
             served.push((group.clone(), resource));
         }
     }
-    let warning = |(rule, name): &RuleResource| {
+    let warning = |named: &RuleResource| {
+        let rule = &named.rule;
+        let name = &named.resource;
         let is_alias = |(group, resource): &&(String, ApiResource)| {
             let mut aliases = resource.aliases();
             aliases.any(|alias| name.matches_discovered(group, alias))
@@ -163,7 +173,10 @@ mod tests {
             "gadgets",
             "gadgets.example.com",
         ];
-        let named = names.map(|name| ("r/a".to_owned(), name.parse().unwrap()));
+        let named = names.map(|name| RuleResource {
+            rule: "r/a".to_owned(),
+            resource: name.parse().unwrap(),
+        });
         let expected = [
             ("wd", "write `widgets.example.com`"),
             (

@@ -13,7 +13,7 @@ use sluice_kube::{Client, Limits, Path, Request};
 use sluice_policy::authn::{ClientAuthority, ClientCas};
 use sluice_proxy::upstream::{Cluster, Direct};
 
-use super::certificates;
+use super::certificates::{self, CertificateAndKey};
 
 /// The user of the probes that `init` issues.
 pub(crate) const PROBE_USER: &str = "sluice-client-ca-probe";
@@ -33,6 +33,14 @@ pub(super) enum Response {
     Unknown,
 }
 
+/// What one endpoint did with a probe.
+#[derive(Clone, Copy)]
+pub(super) struct ProbeResult {
+    response: Response,
+    /// When the probe was sent.
+    sent: Instant,
+}
+
 pub(super) struct Probe {
     pub(super) certificate: FileOrInline,
     pub(super) key: FileOrInline,
@@ -42,8 +50,8 @@ pub(super) struct Probe {
     pub(super) nearer: Vec<CertificateDer<'static>>,
     /// The CAs that it tests; none if it is unusable.
     pub(super) roots: Vec<CertificateDer<'static>>,
-    /// The last result of each endpoint, and when that probe was sent.
-    pub(super) responses: HashMap<Arc<str>, (Response, Instant)>,
+    /// The last result of each endpoint.
+    pub(super) responses: HashMap<Arc<str>, ProbeResult>,
 }
 
 /// The chains in a probe file. Each begins with a certificate for the same key, so that a rotation
@@ -128,17 +136,19 @@ impl Probe {
     /// A failure replaces a result only once that has expired.
     pub(super) fn record(&mut self, endpoint: Arc<str>, response: Response, sent: Instant) {
         let last = self.responses.get(&endpoint);
-        let is_current = last.is_some_and(|(_, at)| sent < *at + ClientCas::PROOF_LIFETIME);
-        let is_overtaken = last.is_some_and(|(_, at)| sent < *at);
+        let is_current = last.is_some_and(|last| sent < last.sent + ClientCas::PROOF_LIFETIME);
+        // Attempts overlap, so the result of an earlier one can arrive after that of a later one.
+        let is_overtaken = last.is_some_and(|last| sent < last.sent);
         if !is_overtaken && (response != Response::Unknown || !is_current) {
-            self.responses.insert(endpoint, (response, sent));
+            self.responses
+                .insert(endpoint, ProbeResult { response, sent });
         }
     }
 
     /// One acceptance is enough, but a rejection needs the result of every endpoint.
     pub(super) fn response(&self, endpoints: &[Arc<str>]) -> Response {
         let is_complete = endpoints.iter().all(|id| self.responses.contains_key(id));
-        let best = self.responses.values().map(|(response, _)| *response).min();
+        let best = self.responses.values().map(|result| result.response).min();
         best.filter(|best| is_complete || *best == Response::Accepted)
             .unwrap_or(Response::Unknown)
     }
@@ -147,7 +157,8 @@ impl Probe {
     pub(super) fn accepted_at(&self) -> Option<Instant> {
         let results = self.responses.values();
         results
-            .filter_map(|(response, sent)| (*response == Response::Accepted).then_some(*sent))
+            .filter(|result| result.response == Response::Accepted)
+            .map(|result| result.sent)
             .max()
     }
 }
@@ -159,7 +170,7 @@ impl Probe {
 pub(super) async fn present(
     cluster: &Cluster,
     endpoint: &str,
-    (certificate, key): (&FileOrInline, &FileOrInline),
+    files: &CertificateAndKey,
     open: Option<Arc<Direct>>,
 ) -> (Response, Option<Arc<Direct>>) {
     let request = || authentication_check("/api");
@@ -168,6 +179,7 @@ pub(super) async fn present(
     {
         return (response, Some(connection));
     }
+    let CertificateAndKey { certificate, key } = files;
     let Ok(connection) = cluster.connect_as(endpoint, certificate, key).await else {
         return (Response::Unknown, None);
     };

@@ -38,6 +38,13 @@ pub(crate) struct CertificateFile {
     pub(crate) usage: Usage,
 }
 
+/// A certificate file and the file of its private key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CertificateAndKey {
+    pub(crate) certificate: FileOrInline,
+    pub(crate) key: FileOrInline,
+}
+
 /// The well-formed certificates of a PEM text.
 pub(crate) fn parse(pem: &[u8]) -> Vec<CertificateDer<'static>> {
     let all = CertificateDer::pem_slice_iter(pem);

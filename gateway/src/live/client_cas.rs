@@ -22,6 +22,7 @@ use sluice_policy::authn::{CaProofs, ClientAuthority, ClientCas};
 use sluice_proxy::upstream::{Cluster, Direct, ProbeState};
 
 use super::ca_probe::{Probe, Response, present};
+use super::certificates::CertificateAndKey;
 use super::status::Status;
 use super::{Finding, Logged, Needs, certificates, published_cas};
 use crate::direct_api::Api;
@@ -38,12 +39,15 @@ type Root = CertificateDer<'static>;
 #[derive(Clone, PartialEq)]
 pub(crate) struct ClientCaFiles {
     pub(crate) file: FileOrInline,
-    /// Certificates and their keys.
-    pub(crate) probes: Vec<(FileOrInline, FileOrInline)>,
+    pub(crate) probes: Vec<CertificateAndKey>,
 }
 
-/// The index of a probe, and an endpoint.
-type Pairing = (usize, Arc<str>);
+/// A probe and an endpoint to which it is presented.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Pairing {
+    probe_index: usize,
+    endpoint: Arc<str>,
+}
 
 struct Attempt {
     pairing: Pairing,
@@ -57,7 +61,7 @@ impl Attempt {
     /// is kept only once they are published, so until then each attempt comes here again.
     async fn confirm(&mut self, cluster: &Cluster, roots: &[Root], nearer: &[Root]) {
         let connection = self.connection.take();
-        let published = match Api::connect(cluster, &self.pairing.1).await {
+        let published = match Api::connect(cluster, &self.pairing.endpoint).await {
             Ok(api) => published_cas::client_cas(&api).await,
             Err(_) => None,
         };
@@ -91,7 +95,7 @@ impl<'a> Prober<'a> {
         let probes = files
             .probes
             .iter()
-            .flat_map(|(file, key)| Probe::read_all(file, key))
+            .flat_map(|probe| Probe::read_all(&probe.certificate, &probe.key))
             .flat_map(|probe| probe.for_each_level(authority, clock::wall()));
         Prober {
             cluster,
@@ -118,12 +122,15 @@ impl<'a> Prober<'a> {
         // An overloaded endpoint is unready now and then, and is slow to connect to again.
         let all = cluster.endpoints();
         self.connections
-            .retain(|(_, id), _| all.iter().any(|endpoint| endpoint.id == *id));
+            .retain(|pairing, _| all.iter().any(|endpoint| endpoint.id == pairing.endpoint));
         for (index, probe) in self.probes.iter_mut().enumerate() {
             probe.find_roots(self.authority, clock::wall());
             probe.responses.retain(|id, _| self.endpoints.contains(id));
             for endpoint in self.endpoints.iter().filter(|_| !probe.roots.is_empty()) {
-                let pairing = (index, Arc::clone(endpoint));
+                let pairing = Pairing {
+                    probe_index: index,
+                    endpoint: Arc::clone(endpoint),
+                };
                 let open = self.connections.get(&pairing).cloned();
                 // Attempts overlap, so that the proof of a slow apiserver does not lapse.
                 let may_overlap = |last: &Instant| open.is_some() && *last + PROBE_EVERY <= sent;
@@ -131,13 +138,15 @@ impl<'a> Prober<'a> {
                     continue;
                 }
                 self.busy.insert(pairing.clone(), sent);
-                let certificate = probe.certificate.clone();
-                let key = probe.key.clone();
+                let files = CertificateAndKey {
+                    certificate: probe.certificate.clone(),
+                    key: probe.key.clone(),
+                };
                 let unconfirmed = (open.is_none() && !probe.is_direct())
                     .then(|| (probe.roots.clone(), probe.nearer.clone()));
                 self.attempts.push(Box::pin(async move {
                     let (response, connection) =
-                        present(cluster, &pairing.1, (&certificate, &key), open).await;
+                        present(cluster, &pairing.endpoint, &files, open).await;
                     let mut attempt = Attempt {
                         pairing,
                         sent,
@@ -161,12 +170,15 @@ impl<'a> Prober<'a> {
             response,
             connection,
         } = self.attempts.next().await?;
+        // If a later attempt overlaps this one, the pairing stays busy until that ends.
         if self.busy.get(&pairing) == Some(&sent) {
             self.busy.remove(&pairing);
         }
-        self.probes
-            .get_mut(pairing.0)?
-            .record(Arc::clone(&pairing.1), response, sent);
+        self.probes.get_mut(pairing.probe_index)?.record(
+            Arc::clone(&pairing.endpoint),
+            response,
+            sent,
+        );
         match connection {
             Some(open) => self.connections.insert(pairing, open),
             None => self.connections.remove(&pairing),

@@ -150,10 +150,15 @@ impl fmt::Display for Report {
         for line in &self.passed {
             writeln!(f, "ok: {}", plain(line))?;
         }
-        for it in &self.findings {
-            let level = if it.is_error { "error" } else { "warning" };
-            writeln!(f, "{level}: {}: {}", it.subject, plain(&it.problem))?;
-            writeln!(f, "  fix: {}", plain(&it.fix))?;
+        for finding in &self.findings {
+            let level = if finding.is_error { "error" } else { "warning" };
+            writeln!(
+                f,
+                "{level}: {}: {}",
+                finding.subject,
+                plain(&finding.problem)
+            )?;
+            writeln!(f, "  fix: {}", plain(&finding.fix))?;
         }
         Ok(())
     }
@@ -198,15 +203,16 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
     let visits = visit_all(cluster, needs, &responding).await;
     for visit in &visits {
         report.findings.extend(visit.findings.iter().cloned());
-        if let Some((_, user)) = &visit.session
+        if let Some(Session { user, .. }) = &visit.session
             && !visit.findings.iter().any(|it| it.is_error)
         {
             let line = format!("{} authenticates the gateway as {user}", visit.endpoint);
             report.passed.push(line);
         }
-        let (Some((api, _)), endpoint) = (&visit.session, &visit.endpoint) else {
+        let Some(Session { api, .. }) = &visit.session else {
             continue;
         };
+        let endpoint = &visit.endpoint;
         report
             .findings
             .extend(request_timeout::check(api, endpoint, needs).await);
@@ -219,8 +225,9 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
     }
     let of_cas = Box::pin(client_cas::check(cluster, needs)).await;
     report.findings.extend(of_cas);
-    if let Some((api, user)) = visits.iter().find_map(|it| it.session.as_ref()) {
-        report.findings.extend(settings(api, user, needs).await.0);
+    if let Some(Session { api, user }) = visits.iter().find_map(|it| it.session.as_ref()) {
+        let (of_settings, _) = settings(api, user, needs).await;
+        report.findings.extend(of_settings);
         let missing_cas = Box::pin(published_cas::check(api, needs)).await;
         report.findings.extend(missing_cas.unwrap_or_default());
         if let Some(policy) = &needs.admission {
@@ -292,8 +299,15 @@ struct Visit {
     connect_failure: Option<Finding>,
     /// `None` if the responses allow no conclusion.
     access: Option<Access>,
-    /// The connection and the gateway's user, if it was authenticated.
-    session: Option<(Api, String)>,
+    /// Set if the gateway was authenticated.
+    session: Option<Session>,
+}
+
+/// A connection on which an apiserver has authenticated the gateway.
+struct Session {
+    api: Api,
+    /// The gateway's user name.
+    user: String,
 }
 
 async fn visit_all(cluster: &Cluster, needs: &Needs, endpoints: &[Arc<str>]) -> Vec<Visit> {
@@ -324,7 +338,7 @@ async fn visit(cluster: &Cluster, needs: &Needs, endpoint: &Arc<str>) -> Visit {
         Ok((api, identity)) => {
             visit.findings = identity.findings;
             visit.access = Some(identity.access);
-            visit.session = identity.user.map(|user| (api, user));
+            visit.session = identity.user.map(|user| Session { api, user });
         }
         Err(error) => visit.findings.push(Finding::warning(
             endpoint,

@@ -16,7 +16,8 @@ use sluice_proxy::upstream::{Access, Cluster, ProbeFailure, ProbeState};
 
 use super::status::Status;
 use super::{
-    Logged, Needs, certificates, identity, published_cas, rights, settings, unusable, visit_all,
+    Logged, Needs, Session, certificates, identity, published_cas, rights, settings, unusable,
+    visit_all,
 };
 use crate::direct_api::Api;
 use crate::snapshot::{RoutingSnapshot, Target};
@@ -108,7 +109,10 @@ impl Monitor {
 
     fn publish_errors(&self) {
         let all = [&self.of_certificates, &self.of_endpoints, &self.of_settings];
-        let errors = all.iter().flat_map(|it| &it.0).filter(|it| it.is_error);
+        let errors = all
+            .iter()
+            .flat_map(|Logged(findings)| findings)
+            .filter(|it| it.is_error);
         *self.status.errors.lock() = errors.cloned().collect();
     }
 
@@ -182,7 +186,7 @@ impl Monitor {
             .iter()
             .filter_map(|visit| visit.connect_failure.clone());
         *self.status.connect_failures.lock() = failures.collect();
-        let Some((api, user)) = visits.iter().find_map(|it| it.session.as_ref()) else {
+        let Some(Session { api, user }) = visits.iter().find_map(|it| it.session.as_ref()) else {
             return;
         };
         if self.check_token_reviews(api).await {

@@ -42,22 +42,33 @@ const METHODS: &str = "GET HEAD POST PUT PATCH DELETE CONNECT OPTIONS TRACE";
 /// What only a sampled request carries.
 pub(super) struct Spans {
     pub(super) request: Box<RequestSpan>,
-    /// The layer that is at work, and since when.
-    pub(super) layer: Option<(&'static str, Instant)>,
-    /// The method of the last request to the forwarder, and the attempts that it reports.
-    pub(super) forwarded: Option<(&'static str, Attempts)>,
+    pub(super) layer: Option<ActiveLayer>,
+    pub(super) forwarded: Option<Forwarded>,
     pub(super) attempts_recorded: u32,
+}
+
+/// The layer that is working on the request.
+pub(super) struct ActiveLayer {
+    pub(super) name: &'static str,
+    pub(super) since: Instant,
+}
+
+/// The last request to the forwarder.
+pub(super) struct Forwarded {
+    pub(super) method: &'static str,
+    /// Where the forwarder reports its attempts.
+    pub(super) attempts: Attempts,
 }
 
 impl Spans {
     pub(super) fn end_layer(&mut self, now: Instant) {
-        if let Some((name, since)) = self.layer.take() {
+        if let Some(ActiveLayer { name, since }) = self.layer.take() {
             part(&self.request, name, since, now);
         }
     }
 
     pub(super) fn record_attempts(&mut self) {
-        if let Some((method, attempts)) = &self.forwarded {
+        if let Some(Forwarded { method, attempts }) = &self.forwarded {
             for next in attempts.take() {
                 attempt(&self.request, method, next, self.attempts_recorded);
                 self.attempts_recorded += 1;
@@ -122,7 +133,8 @@ pub(super) fn end(
     span: &RequestSpan,
     event: &Event,
     cache: Option<&str>,
-    (began, now): (Instant, Instant),
+    began: Instant,
+    now: Instant,
 ) {
     let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
     let facts = &event.facts;
@@ -153,16 +165,16 @@ pub(super) fn end(
             span.fact("k8s.namespace.name", format!("{:.63}", info.namespace()));
         }
     }
-    let rest = (began + event.head_took, now);
+    let responded = began + event.head_took;
     if event.code == StatusCode::SWITCHING_PROTOCOLS {
         let facts = vec![
             KeyValue::new("sluice.tunnel.bytes_up", number(event.taken)),
             KeyValue::new("sluice.tunnel.bytes_down", number(event.sent)),
             KeyValue::new("sluice.tunnel.end", facts.tunnel_end.unwrap_or("unknown")),
         ];
-        span.part(TUNNEL, SpanKind::Internal, rest, facts, None);
+        span.part(TUNNEL, SpanKind::Internal, (responded, now), facts, None);
     } else {
-        part(span, BODY, rest.0, rest.1);
+        part(span, BODY, responded, now);
     }
     let fault = if event.broken {
         Some("the response was cut off")

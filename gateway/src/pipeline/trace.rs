@@ -28,7 +28,7 @@ use sluice_policy::rules::Admission;
 use sluice_proxy::forward::{Attempts, Served, Traffic, TunnelGuard};
 
 use super::open_streams::Registration;
-use super::span::{self, Spans};
+use super::span::{self, ActiveLayer, Forwarded, Spans};
 
 /// A response of this size is handed to the connection at once, which ends its request.
 const ONE_WRITE_BYTES: u64 = 32 << 10;
@@ -41,10 +41,10 @@ pub(super) struct Ids {
 
 impl Ids {
     pub(super) fn new() -> Self {
-        let random = uuid::Uuid::new_v4().as_u64_pair();
+        let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
         Ids {
-            high: random.0,
-            next: AtomicU64::new(random.1 >> 2),
+            high,
+            next: AtomicU64::new(low >> 2),
         }
     }
 
@@ -54,6 +54,13 @@ impl Ids {
         let low = (low & !(0b11 << 62)) | (0b10 << 62);
         RequestId((u128::from(self.high) << 64) | u128::from(low))
     }
+}
+
+/// What an overload policy in observe mode would have done with a request.
+struct ObservedQueueing {
+    /// The policy's name.
+    policy: String,
+    outcome: WouldQueue,
 }
 
 /// The record of one request.
@@ -74,8 +81,7 @@ pub(super) struct Trace {
     pub(super) served: Option<Served>,
     /// How the response's bytes convert to its cost.
     pub(super) price: Option<Price>,
-    /// With the name of the overload policy, if that only observes.
-    would_queue: Option<Box<(String, WouldQueue)>>,
+    would_queue: Option<Box<ObservedQueueing>>,
     /// The beginning of a response body that the audit event summarizes.
     prefix: Option<ResponsePrefix>,
     etcd_write: Option<Box<EtcdWrite>>,
@@ -144,7 +150,10 @@ impl Trace {
     /// Records that an overload policy in observe mode would have queued the request.
     pub(super) fn set_would_queue(&mut self, policy: &str, would_queue: &WouldQueue) {
         self.details.would_queue = true;
-        self.would_queue = Some(Box::new((policy.to_owned(), would_queue.clone())));
+        self.would_queue = Some(Box::new(ObservedQueueing {
+            policy: policy.to_owned(),
+            outcome: would_queue.clone(),
+        }));
     }
 
     /// Records that a policy in observe mode would have rejected a write for etcd's space.
@@ -207,7 +216,10 @@ impl Trace {
         // Those of a guard's dry run, of which this request is no retry.
         spans.record_attempts();
         spans.attempts_recorded = 0;
-        spans.forwarded = Some((span::method_name(method), attempts.clone()));
+        spans.forwarded = Some(Forwarded {
+            method: span::method_name(method),
+            attempts: attempts.clone(),
+        });
         Some(attempts)
     }
 
@@ -229,7 +241,7 @@ impl Trace {
         if let Some(spans) = &mut self.spans {
             let now = clock::now();
             spans.end_layer(now);
-            spans.layer = next.map(|name| (name, now));
+            spans.layer = next.map(|name| ActiveLayer { name, since: now });
         }
     }
 
@@ -540,8 +552,10 @@ impl BodyObserver for Trace {
         if let Some(mut event) = self.event.take() {
             event.took = now.saturating_duration_since(self.started);
             event.broken = !whole;
-            if let Some((policy, _)) = self.would_queue.as_deref().filter(|it| it.1.is_shed()) {
-                let rule = format!("overload/{policy}");
+            if let Some(observed) = &self.would_queue
+                && observed.outcome.is_shed()
+            {
+                let rule = format!("overload/{}", observed.policy);
                 event.facts.would_refuse.push(rule.into());
             }
             self.details.cost = self.price.map(|it| it.units(event.sent));
@@ -550,7 +564,8 @@ impl BodyObserver for Trace {
                     &spans.request,
                     &event,
                     self.details.cache,
-                    (self.started, now),
+                    self.started,
+                    now,
                 );
             }
             self.metrics.ended(event.sent, event.broken);
@@ -589,9 +604,10 @@ struct ResponseWitness {
 
 impl ResponseWitness {
     fn count_stored(&mut self, is_whole: bool) {
-        let (Some(meter), trace) = (self.stored.take(), &mut self.trace) else {
+        let Some(meter) = self.stored.take() else {
             return;
         };
+        let trace = &mut self.trace;
         let bytes = trace.recorder.stored_bytes(*meter, trace.event(), is_whole);
         trace.details.stored_bytes = Some(bytes);
         self.admission.charge_stored(bytes, clock::now());

@@ -276,16 +276,22 @@ impl Task {
 /// Logs a message that repeats only once in `WARN_EVERY`.
 #[derive(Default)]
 struct Warnings {
-    last: Option<(String, Instant)>,
+    last: Option<LoggedWarning>,
+}
+
+struct LoggedWarning {
+    message: String,
+    at: Instant,
 }
 
 impl Warnings {
     fn log(&mut self, message: String) {
         let now = clock::now();
-        let is_repeat = |(last, at): &(String, Instant)| *last == message && now < *at + WARN_EVERY;
+        let is_repeat =
+            |last: &LoggedWarning| last.message == message && now < last.at + WARN_EVERY;
         if !self.last.as_ref().is_some_and(is_repeat) {
             tracing::warn!("{message}");
-            self.last = Some((message, now));
+            self.last = Some(LoggedWarning { message, at: now });
         }
     }
 }

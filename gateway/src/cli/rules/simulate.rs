@@ -130,6 +130,20 @@ fn choose_cluster(rules: &[RateRule], given: Option<&str>) -> Result<String, Sim
     }
 }
 
+/// A position in a queue that is ordered by time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Due {
+    at: Instant,
+    /// Keeps entries with the same time apart, and in the order in which they were added.
+    sequence: u64,
+}
+
+/// A request that waits for its token.
+struct Delayed {
+    request: Request,
+    waiting: Waiting,
+}
+
 struct Simulation {
     table: FlowTable,
     live: Arc<LiveState>,
@@ -137,11 +151,11 @@ struct Simulation {
     epoch: Instant,
     first: Option<Duration>,
     swept: Duration,
-    /// The permits of admitted requests: by their end and number, or by ID until their end is logged.
-    running: BTreeMap<(Instant, u64), Admission>,
+    /// The permits of admitted requests: by their end, or by ID until their end is logged.
+    running: BTreeMap<Due, Admission>,
     open: HashMap<u64, Admission>,
-    /// By the time at which their token is due, and their number.
-    delayed: BTreeMap<(Instant, u64), (Request, Waiting)>,
+    /// By the time at which their token is due.
+    delayed: BTreeMap<Due, Delayed>,
     count: u64,
     clients: HashMap<String, Item>,
 }
@@ -196,9 +210,10 @@ impl Simulation {
     /// Continues the requests whose tokens are due by `until`, or all.
     fn resume_delayed(&mut self, until: Option<Instant>) {
         while let Some(next) = self.delayed.first_entry()
-            && until.is_none_or(|until| next.key().0 <= until)
+            && until.is_none_or(|until| next.key().at <= until)
         {
-            let ((due, _), (request, waiting)) = next.remove_entry();
+            let due = next.key().at;
+            let Delayed { request, waiting } = next.remove();
             self.release_ended(due);
             self.record(&request, waiting.resume(due), due);
         }
@@ -206,7 +221,7 @@ impl Simulation {
 
     fn release_ended(&mut self, now: Instant) {
         while let Some(first) = self.running.first_entry()
-            && first.key().0 <= now
+            && first.key().at <= now
         {
             first.remove();
         }
@@ -221,8 +236,12 @@ impl Simulation {
                 let item = self.client(request);
                 item.delayed += 1;
                 item.delay_seconds += due.saturating_duration_since(now).as_secs_f64();
-                self.delayed
-                    .insert((due, self.count), (request.clone(), waiting));
+                let key = Due {
+                    at: due,
+                    sequence: self.count,
+                };
+                let request = request.clone();
+                self.delayed.insert(key, Delayed { request, waiting });
             }
             Err(refusal) => {
                 let item = self.client(request);
@@ -259,8 +278,11 @@ impl Simulation {
         } else {
             admission.settle(request.outcome.bytes.unwrap_or(0), now);
             admission.charge_stored(request.outcome.stored_bytes, now);
-            let end = now + request.outcome.duration;
-            self.running.insert((end, self.count), admission);
+            let end = Due {
+                at: now + request.outcome.duration,
+                sequence: self.count,
+            };
+            self.running.insert(end, admission);
         }
     }
 }

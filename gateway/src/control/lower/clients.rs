@@ -13,6 +13,7 @@ use sluice_policy::authn::{ImpersonationHandling, ReauthorizerOptions, TokenRevi
 use sluice_proxy::upstream::IdentityMode;
 
 use super::cluster::file_or_inline;
+use crate::live::certificates::CertificateAndKey;
 
 /// An apiserver caches a token for ten seconds itself, so a revocation takes effect within 15.
 const TOKENS_RECENT_FOR: Duration = Duration::from_secs(4);
@@ -21,8 +22,8 @@ const TOKENS_RECENT_FOR: Duration = Duration::from_secs(4);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::control) struct AuthnPlan {
     pub(in crate::control) client_ca_file: Option<FileOrInline>,
-    /// Pairs of certificate and key, used to test which CAs the apiservers still accept.
-    pub(in crate::control) client_ca_probes: Vec<(FileOrInline, FileOrInline)>,
+    /// Used to test which CAs the apiservers still accept.
+    pub(in crate::control) client_ca_probes: Vec<CertificateAndKey>,
     pub(in crate::control) crl_file: Option<FileOrInline>,
     pub(in crate::control) front_proxies: Option<FrontProxiesPlan>,
     pub(in crate::control) tokens: Option<TokenReviewsOptions>,
@@ -76,7 +77,7 @@ impl AuthnPlan {
         let probes = self.client_ca_probes.iter();
         let certificate_files = self
             .authorities()
-            .chain(probes.flat_map(|(certificate, key)| [certificate, key]))
+            .chain(probes.flat_map(|probe| [&probe.certificate, &probe.key]))
             .chain(&self.crl_file)
             .filter_map(FileOrInline::file);
         certificate_files.chain(self.issuer_files())
@@ -184,11 +185,11 @@ pub(super) fn authn(
     }
 }
 
-fn probe(configured: &config::ClientCaProbe) -> (FileOrInline, FileOrInline) {
-    (
-        file_or_inline(&configured.cert_file),
-        file_or_inline(&configured.key_file),
-    )
+fn probe(configured: &config::ClientCaProbe) -> CertificateAndKey {
+    CertificateAndKey {
+        certificate: file_or_inline(&configured.cert_file),
+        key: file_or_inline(&configured.key_file),
+    }
 }
 
 fn rights(configured: &config::Reauthorize, acting: ImpersonationHandling) -> ReauthorizerOptions {

@@ -11,6 +11,7 @@ use sluice_proxy::upstream::{
 
 use super::AuthnPlan;
 use super::clients::{authn, request_headers};
+use crate::live::certificates::CertificateAndKey;
 
 /// The settings of one cluster.
 #[derive(Clone, Debug)]
@@ -19,7 +20,7 @@ pub(in crate::control) struct ClusterPlan {
     pub(in crate::control) hosts: Vec<String>,
     pub(in crate::control) is_default: bool,
     /// The certificate and key that are presented for its hosts.
-    pub(in crate::control) serving: Option<(FileOrInline, FileOrInline)>,
+    pub(in crate::control) serving: Option<CertificateAndKey>,
     pub(in crate::control) upstream: ClusterSpec,
     pub(in crate::control) ping: PingSpec,
     pub(in crate::control) passes_tokens: bool,
@@ -105,12 +106,15 @@ pub(in crate::control) fn file_or_inline(file: &config::FilePath) -> FileOrInlin
     }
 }
 
-fn serving_files(serving: &config::Serving) -> (FileOrInline, FileOrInline) {
+fn serving_files(serving: &config::Serving) -> CertificateAndKey {
     let config::Serving {
         cert_file,
         key_file,
     } = serving;
-    (file_or_inline(cert_file), file_or_inline(key_file))
+    CertificateAndKey {
+        certificate: file_or_inline(cert_file),
+        key: file_or_inline(key_file),
+    }
 }
 
 fn endpoint(endpoint: &config::Endpoint) -> EndpointSpec {
