@@ -36,7 +36,7 @@ pub(crate) async fn poll(snapshot: Arc<ArcSwap<RoutingSnapshot>>) {
 /// Returns the clusters whose list failed, and logs those that were not `failing` before.
 async fn refresh(snapshot: &RoutingSnapshot, failing: &BTreeSet<String>) -> BTreeSet<String> {
     let clusters: Vec<_> = snapshot.overloads().collect();
-    let lists: Vec<_> = clusters.iter().map(|it| list(it.0)).collect();
+    let lists: Vec<_> = clusters.iter().map(|&(cluster, _)| list(cluster)).collect();
     let mut failed = BTreeSet::new();
     for (listed, (cluster, overload)) in join_all(lists).await.into_iter().zip(clusters) {
         match listed {

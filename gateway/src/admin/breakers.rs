@@ -145,9 +145,9 @@ pub(super) async fn list(State(handles): State<AdminHandles>) -> Response {
     let endpoints = handles.endpoint_breakers.list();
     let breakers = handles.live.breakers();
     let now = clock::now();
-    let others = breakers.list(now).into_iter().map(|it| {
-        let terms = breakers.terms(it.scope, &it.name, now);
-        (BreakerRow::from(it), terms)
+    let others = breakers.list(now).into_iter().map(|breaker| {
+        let terms = breakers.terms(breaker.scope, &breaker.name, now);
+        (BreakerRow::from(breaker), terms)
     });
     let all = others.chain(endpoints.into_iter().map(|row| (row, None)));
     let item = |(row, terms): (BreakerRow, Option<BreakerTerms>)| BreakerItem {

@@ -206,23 +206,23 @@ fn explain(snapshot: &RoutingSnapshot, input: Input) -> Result<Explanation, Refu
         input.source,
         clock::now(),
     );
-    let breakers = flow.breakers.into_iter().map(|it| ExplainedBreaker {
-        scope: it.scope.as_str().to_owned(),
-        name: it.name,
-        phase: it.phase.to_owned(),
-        admitting_percent: it.admitting_percent,
-        reason: it.reason,
+    let breakers = flow.breakers.into_iter().map(|breaker| ExplainedBreaker {
+        scope: breaker.scope.as_str().to_owned(),
+        name: breaker.name,
+        phase: breaker.phase.to_owned(),
+        admitting_percent: breaker.admitting_percent,
+        reason: breaker.reason,
     });
     let breakers: Vec<_> = breakers.collect();
     let guards = snapshot
         .guards(&route.name)
         .zip(sluice_guard::inline::operation(info, user));
     let guards = guards.map(|(guards, op)| guards.table().status_for(&op));
-    let guards = guards.into_iter().flatten().map(|it| ExplainedGuard {
-        latched: it.latch.is_some(),
-        name: it.name,
-        kind: it.kind,
-        mode: it.mode,
+    let guards = guards.into_iter().flatten().map(|guard| ExplainedGuard {
+        latched: guard.latch.is_some(),
+        name: guard.name,
+        kind: guard.kind,
+        mode: guard.mode,
     });
     let cache = snapshot.cache(&route.name).filter(|it| it.covers(info));
     let cache = cache.map(|it| it.predict(info));
@@ -292,18 +292,18 @@ fn verdict(breakers: &[ExplainedBreaker], rules: &[MatchedRule]) -> (&'static st
         .max_by_key(|rule| (!is_neutral(rule), rule.outcome));
     let delays = rules.iter().filter(|rule| rule.is_enforced);
     let delays = delays.filter_map(|rule| Some((rule.rate.as_ref()?.delay_seconds?, &rule.rule)));
-    let longest = delays.max_by(|left, right| left.0.total_cmp(&right.0));
+    let longest = delays.max_by(|(left, _), (right, _)| left.total_cmp(right));
     let breaker = breakers.iter().min_by_key(|it| it.admitting_percent);
-    let by_breaker = |it: &ExplainedBreaker| {
-        let scope = &it.scope;
-        let name = &it.name;
-        let percent = it.admitting_percent;
+    let by_breaker = |breaker: &ExplainedBreaker| {
+        let scope = &breaker.scope;
+        let name = &breaker.name;
+        let percent = breaker.admitting_percent;
         format!("the breaker of {scope} {name} admits {percent}% of requests")
     };
     match (breaker, rule.map(|it| (it.outcome, &it.rule))) {
-        (Some(it), _) if it.admitting_percent == 0 => ("reject", by_breaker(it)),
+        (Some(breaker), _) if breaker.admitting_percent == 0 => ("reject", by_breaker(breaker)),
         (_, Some((RuleOutcome::Reject, id))) => ("reject", format!("rule {id} rejects it")),
-        (Some(it), _) => ("partial", by_breaker(it)),
+        (Some(breaker), _) => ("partial", by_breaker(breaker)),
         (_, Some((RuleOutcome::Queue, id))) => match longest {
             Some((seconds, id)) => ("queue", format!("rule {id} delays it by {seconds:.3}s")),
             None => ("queue", format!("rule {id} has no free permit")),

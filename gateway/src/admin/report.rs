@@ -45,7 +45,13 @@ async fn report(reporter: Reporter, uri: &Uri) -> Result<Report, Refusal> {
     // Otherwise each request would leave a blocking thread behind on a hung disk.
     static READING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let lock = READING.lock().await;
-    let made = tokio::task::spawn_blocking(move || (reporter(period), lock).0).await;
+    let made = tokio::task::spawn_blocking(move || {
+        let report = reporter(period);
+        // The thread holds the lock, because it goes on if the request is cancelled.
+        drop(lock);
+        report
+    })
+    .await;
     made.map_err(|_| Refusal::unavailable(Stage::Admin, "the process is stopping"))
 }
 

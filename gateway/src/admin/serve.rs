@@ -84,7 +84,8 @@ async fn serve_connection(
         tracing::debug!(peer = %address, "admin handshake failed");
         return;
     };
-    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let (_, session) = stream.get_ref();
+    let chain = session.peer_certificates().unwrap_or_default();
     if !chain.is_empty() {
         slot.keep();
     }

@@ -123,12 +123,12 @@ impl Breakers {
             let breakers = self.clone();
             telemetry.observe_incident(metric, Arc::new(move || read(&breakers)));
         };
-        observe(IncidentMetric::RulesInfo, |it| {
-            let labels = vec![("digest", it.snapshot.load().rules.digest.clone())];
+        observe(IncidentMetric::RulesInfo, |breakers| {
+            let labels = vec![("digest", breakers.snapshot.load().rules.digest.clone())];
             vec![Reading { value: 1, labels }]
         });
-        observe(IncidentMetric::BreakersInSync, |it| {
-            let value = it.manual.is_in_sync().map(u64::from);
+        observe(IncidentMetric::BreakersInSync, |breakers| {
+            let value = breakers.manual.is_in_sync().map(u64::from);
             Vec::from_iter(value.map(|value| gauges::reading(value, &[])))
         });
         observe(IncidentMetric::EndpointDiverted, Breakers::diverted);
@@ -138,13 +138,13 @@ impl Breakers {
     fn diverted(&self) -> Vec<Reading> {
         let mut readings = Vec::new();
         for cluster in gauges::clusters(&self.snapshot.load()) {
-            for it in cluster.endpoint_use() {
-                for (requests, gate) in [("reads", it.reads), ("writes", it.writes)] {
+            for endpoint in cluster.endpoint_use() {
+                for (requests, gate) in [("reads", endpoint.reads), ("writes", endpoint.writes)] {
                     readings.push(Reading {
                         value: (gate != EjectionState::Admitting).into(),
                         labels: vec![
                             ("cluster", cluster.name()),
-                            ("endpoint", it.id.to_string()),
+                            ("endpoint", endpoint.id.to_string()),
                             ("requests", requests.to_owned()),
                         ],
                     });
@@ -178,23 +178,23 @@ impl Targets for ActiveTargets {
         let now = sluice_core::runtime::clock::now();
         let mut all = BTreeMap::<_, Vec<_>>::new();
         for cluster in gauges::clusters(&self.0.load()) {
-            for (view, it) in cluster.endpoints().iter().zip(cluster.endpoint_use()) {
-                let of_all = if cluster.is_ejected_for_stalls(&it.id, now) {
+            for (view, endpoint) in cluster.endpoints().iter().zip(cluster.endpoint_use()) {
+                let of_all = if cluster.is_ejected_for_stalls(&endpoint.id, now) {
                     Ejection::Stalled
                 } else {
                     Ejection::All
                 };
                 let gates = [
                     (of_all, view.gate),
-                    (Ejection::Reads, it.reads),
-                    (Ejection::Writes, it.writes),
+                    (Ejection::Reads, endpoint.reads),
+                    (Ejection::Writes, endpoint.writes),
                 ];
                 let open = gates
                     .into_iter()
-                    .find(|it| it.1 != EjectionState::Admitting);
-                let mut state = EndpointState::new(&it.id, it.admitting_percent);
+                    .find(|(_, state)| *state != EjectionState::Admitting);
+                let mut state = EndpointState::new(&endpoint.id, endpoint.admitting_percent);
                 state.ejection = open.map(|(what, gate)| (what, breaker_state(gate)));
-                state.ejection_times = cluster.ejection_times(&it.id, now);
+                state.ejection_times = cluster.ejection_times(&endpoint.id, now);
                 all.entry(cluster.name()).or_default().push(state);
             }
         }

@@ -70,8 +70,12 @@ impl LocalStore {
 
     async fn read(&self, keys: KeyRange) -> Option<Vec<StoredValue>> {
         let found = self.connected()?.read(&Range::of(keys)).await.ok()?;
-        let value = |it: &Record| {
-            StoredValue::new(it.key_bytes(), it.value_bytes(), it.mod_revision().get())
+        let value = |record: &Record| {
+            StoredValue::new(
+                record.key_bytes(),
+                record.value_bytes(),
+                record.mod_revision().get(),
+            )
         };
         Some(found.records.iter().map(value).collect())
     }
@@ -199,8 +203,8 @@ fn readings(snapshot: &RoutingSnapshot, metric: CacheMetric) -> Vec<Reading> {
         }
         CacheMetric::Comparisons => return by_kind(snapshot, |it| [it.results, it.decisions]),
         CacheMetric::Differences => {
-            return by_kind(snapshot, |it| {
-                [it.result_differences, it.decision_differences]
+            return by_kind(snapshot, |compared| {
+                [compared.result_differences, compared.decision_differences]
             });
         }
         CacheMetric::Ready => |it| u64::from(it.is_ready()),
@@ -268,14 +272,17 @@ fn lease_renewals(snapshot: &RoutingSnapshot) -> Vec<Reading> {
 
 fn requests(snapshot: &RoutingSnapshot) -> Vec<Reading> {
     let readings = snapshot.caches().flat_map(|(cluster, cache)| {
-        cache.request_counts().into_iter().map(move |it| Reading {
-            value: it.count,
-            labels: vec![
-                ("cluster", cluster.to_owned()),
-                ("resource", it.resource),
-                ("result", it.result.to_owned()),
-            ],
-        })
+        cache
+            .request_counts()
+            .into_iter()
+            .map(move |requests| Reading {
+                value: requests.count,
+                labels: vec![
+                    ("cluster", cluster.to_owned()),
+                    ("resource", requests.resource),
+                    ("result", requests.result.to_owned()),
+                ],
+            })
     });
     readings.collect()
 }

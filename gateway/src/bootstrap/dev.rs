@@ -453,7 +453,7 @@ mod tests {
         assert!(ca.key_usage().unwrap().unwrap().value.key_cert_sign());
         let ca_id = ca
             .iter_extensions()
-            .find_map(|it| match it.parsed_extension() {
+            .find_map(|extension| match extension.parsed_extension() {
                 ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),
                 _ => None,
             });
@@ -462,12 +462,12 @@ mod tests {
             let cert = pem(&format!("{name}.crt"));
             let cert = cert.parse_x509().unwrap();
             cert.verify_signature(Some(ca.public_key())).unwrap();
-            let issuer_id = cert
-                .iter_extensions()
-                .find_map(|it| match it.parsed_extension() {
-                    ParsedExtension::AuthorityKeyIdentifier(id) => id.key_identifier.as_ref(),
-                    _ => None,
-                });
+            let issuer_id =
+                cert.iter_extensions()
+                    .find_map(|extension| match extension.parsed_extension() {
+                        ParsedExtension::AuthorityKeyIdentifier(id) => id.key_identifier.as_ref(),
+                        _ => None,
+                    });
             assert_eq!(issuer_id.map(|id| id.0), ca_id, "{name}");
             let key = read(pki, &format!("{name}.key"));
             assert_eq!(pem(&format!("{name}.key")).label, "PRIVATE KEY");

@@ -52,19 +52,25 @@ impl Components {
                 self.endpoints(|view| (view.in_flight + view.long_running) as u64)
             }
             Gauge::EndpointRequests => self.endpoints(|view| view.served),
-            Gauge::Retries => self.per_cluster(|it| {
+            Gauge::Retries => self.per_cluster(|counters| {
                 by_label(
                     "outcome",
-                    &[("sent", &it.retries), ("over_budget", &it.retries_refused)],
+                    &[
+                        ("sent", &counters.retries),
+                        ("over_budget", &counters.retries_refused),
+                    ],
                 )
             }),
             Gauge::TunnelsOpen => {
                 self.per_cluster(|it| unlabelled(it.tunnels_open.load(Ordering::Relaxed)))
             }
-            Gauge::TunnelBytes => self.per_cluster(|it| {
+            Gauge::TunnelBytes => self.per_cluster(|counters| {
                 by_label(
                     "direction",
-                    &[("up", &it.tunnel_bytes_up), ("down", &it.tunnel_bytes_down)],
+                    &[
+                        ("up", &counters.tunnel_bytes_up),
+                        ("down", &counters.tunnel_bytes_down),
+                    ],
                 )
             }),
             Gauge::MemoryUsed => self.memory(Memory::used),

@@ -56,9 +56,12 @@ pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Snapshot, status
 }
 
 fn expiries(snapshot: &RoutingSnapshot) -> Vec<Reading> {
-    let readings = snapshot.certificates.iter().filter_map(|it| {
-        let labels = vec![("cluster", it.cluster.clone()), ("key", it.key.to_owned())];
-        it.expires().map(|value| Reading { value, labels })
+    let readings = snapshot.certificates.iter().filter_map(|certificate| {
+        let labels = vec![
+            ("cluster", certificate.cluster.clone()),
+            ("key", certificate.key.to_owned()),
+        ];
+        certificate.expires().map(|value| Reading { value, labels })
     });
     readings.collect()
 }
@@ -66,9 +69,9 @@ fn expiries(snapshot: &RoutingSnapshot) -> Vec<Reading> {
 fn token_times(snapshot: &RoutingSnapshot, time: fn(Lifetime) -> i64) -> Vec<Reading> {
     let files = snapshot.certificates.iter();
     let tokens = files.filter(|it| it.key == Certificate::TOKEN);
-    let readings = tokens.filter_map(|it| {
-        let value = u64::try_from(time(Lifetime::of(&it.pem)?)).ok()?;
-        Some(reading(value, &[("cluster", &it.cluster)]))
+    let readings = tokens.filter_map(|token| {
+        let value = u64::try_from(time(Lifetime::of(&token.pem)?)).ok()?;
+        Some(reading(value, &[("cluster", &token.cluster)]))
     });
     readings.collect()
 }

@@ -51,7 +51,8 @@ pub(super) async fn run(
         if now >= review_due {
             review_due = clock::next_second();
             update_resource_sizes(&snapshot, &live, now);
-            for change in breakers.review(snapshot.overloads().map(|it| it.1), now) {
+            let overloads = snapshot.overloads().map(|(_, overload)| overload);
+            for change in breakers.review(overloads, now) {
                 audit.record(&super::breakers::to_admin_change(change));
             }
         }
@@ -129,9 +130,12 @@ pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Arc<ArcSwap<Rout
 fn readings(status: &Status, metric: OverloadMetric) -> Vec<Reading> {
     let cluster = ("cluster", status.cluster.as_str());
     let per_endpoint = |value: fn(&EndpointStatus) -> u64| {
-        let read = |it: &EndpointStatus| {
-            let subset = ("subset", it.subset.as_deref().unwrap_or_default());
-            reading(value(it), &[cluster, ("endpoint", &it.endpoint), subset])
+        let read = |endpoint: &EndpointStatus| {
+            let subset = ("subset", endpoint.subset.as_deref().unwrap_or_default());
+            reading(
+                value(endpoint),
+                &[cluster, ("endpoint", &endpoint.endpoint), subset],
+            )
         };
         status.endpoints.iter().map(read).collect()
     };

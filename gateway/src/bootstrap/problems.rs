@@ -120,8 +120,8 @@ impl Components {
             id: name,
         };
         let lease = self.config.shared_guard_state.as_ref();
-        let lease = lease.map_or("none".to_owned(), |it| {
-            format!("{}/{}", *it.namespace, *it.name)
+        let lease = lease.map_or("none".to_owned(), |shared| {
+            format!("{}/{}", *shared.namespace, *shared.name)
         });
         found.stores.push(by_name("sharedGuardState", lease));
         let Some(replicas) = &self.limits.replicas else {
@@ -312,9 +312,10 @@ fn expiry(file: &Certificate, found: &mut Problems) {
 fn deletions(snapshot: &RoutingSnapshot, names_objects: bool, found: &mut Problems) {
     for (cluster, guards) in snapshot.all_guards() {
         for guard in guards.table().status() {
-            let (name, Some(latch)) = (guard.name, guard.latch) else {
+            let Some(latch) = guard.latch else {
                 continue;
             };
+            let name = guard.name;
             let text = format!(
                 "guard {name} of {cluster} has reached its limit: {}",
                 latch.reason

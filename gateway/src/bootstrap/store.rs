@@ -228,7 +228,10 @@ pub(super) fn register_metrics(telemetry: &Telemetry, slot: Option<&StoreSlot>) 
     }
     for (index, (name, _)) in ReplicaStatus::default().all_metrics().enumerate() {
         let slot = slot.clone();
-        let read = move || slot.get()?.replica_status()?.all_metrics().nth(index)?.1;
+        let read = move || {
+            let (_, value) = slot.get()?.replica_status()?.all_metrics().nth(index)?;
+            value
+        };
         telemetry.observe_replica(name, read);
     }
 }

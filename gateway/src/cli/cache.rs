@@ -67,25 +67,30 @@ fn authorization_line(status: &AuthorizationStatus) -> String {
 }
 
 fn observing_line(status: &ObservingStatus) -> String {
-    let it = status.comparisons;
+    let compared = status.comparisons;
     format!(
         "{}: observing, so every read is forwarded; {} of {} results and {} of {} decisions differed\n",
-        status.cluster, it.result_differences, it.results, it.decision_differences, it.decisions
+        status.cluster,
+        compared.result_differences,
+        compared.results,
+        compared.decision_differences,
+        compared.decisions
     )
 }
 
 fn cells(feed: &FeedStatus, reads: &[ResourceReads]) -> [String; 11] {
     // A policy may name a resource without its group.
     let plural = feed.resource.split('.').next().unwrap_or_default();
-    let is_own = |it: &&ResourceReads| {
-        it.cluster == feed.cluster && (it.resource == feed.resource || it.resource == plural)
+    let is_own = |counted: &&ResourceReads| {
+        counted.cluster == feed.cluster
+            && (counted.resource == feed.resource || counted.resource == plural)
     };
     // An earlier release reports only the reads of each feed.
     let (hits, total) = reads
         .iter()
         .find(is_own)
-        .map_or((feed.hits, feed.hits + feed.misses), |it| {
-            (it.hits, it.total)
+        .map_or((feed.hits, feed.hits + feed.misses), |counted| {
+            (counted.hits, counted.total)
         });
     let percent = (hits * 100).checked_div(total);
     [

@@ -61,18 +61,18 @@ pub(super) async fn run(args: ExplainArgs) -> Result<(), Box<dyn Error>> {
 }
 
 fn render(explained: &Explanation) -> String {
-    let breakers = explained.breakers.iter().map(|it| {
-        let scope = &it.scope;
-        let name = &it.name;
-        let percent = it.admitting_percent;
+    let breakers = explained.breakers.iter().map(|breaker| {
+        let scope = &breaker.scope;
+        let name = &breaker.name;
+        let percent = breaker.admitting_percent;
         format!(
             "{scope} {name}: {}, admits {percent}% ({})",
-            it.phase, it.reason
+            breaker.phase, breaker.reason
         )
     });
-    let guards = explained.guards.iter().map(|it| {
-        let latched = if it.latched { ", latched" } else { "" };
-        format!("{} ({}, {}{latched})", it.name, it.kind, it.mode)
+    let guards = explained.guards.iter().map(|guard| {
+        let latched = if guard.latched { ", latched" } else { "" };
+        format!("{} ({}, {}{latched})", guard.name, guard.kind, guard.mode)
     });
     let identity = format!("{} in {}", explained.user, explained.groups.join(", "));
     let verdict = format!("{}: {}", explained.verdict, explained.reason);
@@ -149,13 +149,13 @@ fn rule(rule: &MatchedRule) -> Vec<String> {
             .iter()
             .map(|it| format!("  {} of {} owed ({})", it.owed, it.burst, it.limit)),
     );
-    lines.extend(rule.concurrency.iter().map(|it| {
-        let used = it.used;
-        let max = it.max;
-        let waiting = it.waiting;
+    lines.extend(rule.concurrency.iter().map(|permits| {
+        let used = permits.used;
+        let max = permits.max;
+        let waiting = permits.waiting;
         format!(
             "  {used} of {max} permits in use, {waiting} queued ({})",
-            it.limit
+            permits.limit
         )
     }));
     if !rule.send_to.is_empty() {

@@ -182,8 +182,8 @@ fn registration(
     url: &str,
     ca_file: &Path,
 ) -> Result<Value, Box<dyn Error>> {
-    let is_origin = |it: http::Uri| {
-        it.scheme_str() == Some("https") && it.path() == "/" && it.query().is_none()
+    let is_origin = |uri: http::Uri| {
+        uri.scheme_str() == Some("https") && uri.path() == "/" && uri.query().is_none()
     };
     if !url.parse().is_ok_and(is_origin) {
         return Err(format!("--url {url}: write https://HOST:PORT, without a path").into());

@@ -59,8 +59,8 @@ pub(super) async fn run(args: ProfileArgs) -> Result<(), Box<dyn Error>> {
             match structured(args.output, &response) {
                 Some(text) => text,
                 None => {
-                    let replicas = fleet::coverage(&response).map(|it| {
-                        format!("Replicas:  {it}; sources, PEAK/S, P99 and SIZE are the highest of any replica\n")
+                    let replicas = fleet::coverage(&response).map(|coverage| {
+                        format!("Replicas:  {coverage}; sources, PEAK/S, P99 and SIZE are the highest of any replica\n")
                     });
                     let text = live(&admin, &from_value(response)?, args.limit()).await;
                     replicas.unwrap_or_default() + &text
@@ -74,15 +74,15 @@ pub(super) async fn run(args: ProfileArgs) -> Result<(), Box<dyn Error>> {
 
 async fn live(admin: &Fleet, client: &ClientDetail, limit: usize) -> String {
     let text = render::client(client, limit);
-    let it = &client.summary;
-    if it.rate_per_second == 0.0 {
+    let summary = &client.summary;
+    if summary.rate_per_second == 0.0 {
         return text;
     }
     let title = format!(
         "Heaviest sources, in a sample of {:?}",
         sources::SAMPLE_TIME
     );
-    match sources::sample(admin, &it.client).await {
+    match sources::sample(admin, &summary.client).await {
         Ok(sources) => text + &render::sources(&title, &sources, SOURCES_SHOWN),
         // The read-only role has no tap.
         Err(error) => {

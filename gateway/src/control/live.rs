@@ -122,8 +122,8 @@ impl Checks {
         }
         let mut probers = std::mem::take(&mut self.probers);
         let mut previous = std::mem::take(&mut self.monitors);
-        let monitors = rules.clusters.iter().filter_map(|it| {
-            let mut needs = needs(config, rules, it);
+        let monitors = rules.clusters.iter().filter_map(|configured| {
+            let mut needs = needs(config, rules, configured);
             // Monitors do not check the cache, whose limit changes with other clusters' policies.
             needs.cache = sluice_cache::Settings::default();
             let cluster = assembler.cluster(&needs.spec.name)?;
@@ -185,8 +185,8 @@ pub(crate) async fn check(config: &Sourced<GatewayConfig>, rules: &RuleSet) -> R
         ..Report::default()
     };
     report.findings.extend(distrust(config, rules));
-    let checks = rules.clusters.iter().map(|it| async move {
-        let needs = needs(config, rules, it);
+    let checks = rules.clusters.iter().map(|configured| async move {
+        let needs = needs(config, rules, configured);
         let cluster = Cluster::spawn(needs.spec.clone()).ok()?;
         Some(live::check(&cluster, &needs).await)
     });
@@ -377,9 +377,9 @@ fn roles(rules: &RuleSet, cluster: &UpstreamCluster, spec: &ClusterSpec) -> Vec<
     let guards: Vec<_> = objects.flat_map(|it| it.spec.guards.iter()).collect();
     if !guards.is_empty() {
         let mut guards = guards.iter();
-        let needs_all_resources = guards.any(|it| {
-            it.cascading_delete.is_some()
-                || (it.deletion_limit.is_none() && it.matches.resources.is_none())
+        let needs_all_resources = guards.any(|guard| {
+            guard.cascading_delete.is_some()
+                || (guard.deletion_limit.is_none() && guard.matches.resources.is_none())
         });
         roles.push(Role::guards(needs_all_resources));
     }

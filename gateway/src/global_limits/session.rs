@@ -123,7 +123,7 @@ async fn receive_usage(
         let answer = timeout(due.since(now(replicas)), next(&mut watch)).await;
         let now = now(replicas);
         // By the clock, too: after a pause of this process its backlog is there at once.
-        let (Ok(answer), true) = (answer, now < due) else {
+        let Some(answer) = answer.ok().filter(|_| now < due) else {
             return Err(SessionError::ReportTimeout);
         };
         for version in answer?.events.into_iter().filter_map(|event| event.kv) {

@@ -106,9 +106,9 @@ impl Finding {
         let problem = &self.problem;
         let fix = self.fix.as_str();
         if self.is_error {
-            tracing::error!(fix, "{subject}: {problem}")
+            tracing::error!(fix, "{subject}: {problem}");
         } else {
-            tracing::warn!(fix, "{subject}: {problem}")
+            tracing::warn!(fix, "{subject}: {problem}");
         }
     }
 }

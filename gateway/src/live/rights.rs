@@ -168,8 +168,8 @@ impl Role {
 
     /// Each resource is `plural` or `plural.group`.
     pub(crate) fn cache<'a>(resources: impl Iterator<Item = &'a str>) -> Self {
-        let rules = resources.map(|it| {
-            let (plural, group) = it.split_once('.').unwrap_or((it, ""));
+        let rules = resources.map(|resource| {
+            let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
             rule(&["list", "watch"], group, plural)
         });
         Role::new("sluice-cache", "the watch cache", rules.collect())
@@ -302,13 +302,13 @@ impl Role {
             "" => "ClusterRole",
             _ => "Role",
         };
-        let rules = self.rules.iter().map(|it| match it.name.as_str() {
-            _ if it.resource.starts_with('/') => {
-                json!({"nonResourceURLs": [it.resource], "verbs": it.verbs})
+        let rules = self.rules.iter().map(|rule| match rule.name.as_str() {
+            _ if rule.resource.starts_with('/') => {
+                json!({"nonResourceURLs": [rule.resource], "verbs": rule.verbs})
             }
-            "" => json!({"apiGroups": [it.group], "resources": [it.resource], "verbs": it.verbs}),
-            name => json!({"apiGroups": [it.group], "resources": [it.resource],
-                "resourceNames": [name], "verbs": it.verbs}),
+            "" => json!({"apiGroups": [rule.group], "resources": [rule.resource], "verbs": rule.verbs}),
+            name => json!({"apiGroups": [rule.group], "resources": [rule.resource],
+                "resourceNames": [name], "verbs": rule.verbs}),
         });
         let version = format!("{RBAC}/v1");
         let rules = rules.collect::<Value>();

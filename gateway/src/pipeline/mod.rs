@@ -197,7 +197,9 @@ impl Gateway {
             self.metrics.clone(),
         );
         let parsed = request.extensions_mut().remove::<CertificateEnd>();
-        if let Some(end) = parsed.map_or_else(|| connection.certificate_end(), |it| it.0) {
+        if let Some(end) =
+            parsed.map_or_else(|| connection.certificate_end(), |CertificateEnd(end)| end)
+        {
             let left = end as f64 - trace.wall().as_secs_f64();
             self.metrics.presented_certificate(left);
         }

@@ -170,7 +170,10 @@ impl ReadQueue for QueuedReads {
             let entry = self.overload.enter(&info, caller, clock::now());
             let permit = self.overload.wait(entry).await?;
             // The response teaches the cost model the size of a list.
-            let respond = |response| permit.respond(&info, None, response, clock::now()).0;
+            let respond = |response| {
+                let (response, _price) = permit.respond(&info, None, response, clock::now());
+                response
+            };
             Ok(read.await.map(respond))
         })
     }

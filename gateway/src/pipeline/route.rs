@@ -57,9 +57,9 @@ pub(super) fn route(
     snapshot.misdirected.count_routed();
     arrival.trace.set_cluster(destination.name());
     let route = destination.route().ok_or_else(|| {
-            let message = "the gateway cannot use this cluster's certificates or keys; `sluice status` names the file";
-            Refusal::unavailable(Stage::Route, message)
-        })?;
+        let message = "the gateway cannot use this cluster's certificates or keys; `sluice status` names the file";
+        Refusal::unavailable(Stage::Route, message)
+    })?;
     if matches!(route.target, Target::Upstream(_)) {
         // Before authentication, whose TokenReview would loop as well.
         via::refuse_loop(request.headers())?;

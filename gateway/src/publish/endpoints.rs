@@ -65,10 +65,10 @@ async fn correct(
 ) -> Result<(), Error> {
     let current = api.client().get_optional(Path::fixed(ENDPOINTS)).await?;
     let subsets = subsets(&published.borrow());
-    let is_correct = |it: Value| {
-        let labels = it.pointer("/metadata/labels");
-        it.get("subsets") == Some(&subsets)
-            && labels.and_then(|it| it.get(SKIP_MIRROR)?.as_str()) == Some("true")
+    let is_correct = |current: Value| {
+        let labels = current.pointer("/metadata/labels");
+        current.get("subsets") == Some(&subsets)
+            && labels.and_then(|current| current.get(SKIP_MIRROR)?.as_str()) == Some("true")
     };
     if !current.is_some_and(is_correct) {
         let endpoints = json!({

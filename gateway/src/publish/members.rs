@@ -34,7 +34,8 @@ impl Members {
     /// A replica whose heartbeat has stopped.
     pub(super) fn expired(&self) -> Option<SocketAddr> {
         let mut all = self.0.iter();
-        all.find(|(_, it)| it.missed >= MISSED_MAX).map(|it| *it.0)
+        let (address, _) = all.find(|(_, heartbeat)| heartbeat.missed >= MISSED_MAX)?;
+        Some(*address)
     }
 
     /// Those of `listed` that are alive, apart from this replica.

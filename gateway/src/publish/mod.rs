@@ -202,9 +202,9 @@ impl Task {
         self.joined = Some(own);
         self.last_address = Some(own);
         if is_ready {
-            self.renew(&api, own).await?
+            self.renew(&api, own).await?;
         } else {
-            self.leave(&api, own).await?
+            self.leave(&api, own).await?;
         }
         self.connector.keep(api);
         Ok(())

@@ -38,16 +38,17 @@ impl Slice {
         };
         let port = slice.pointer("/ports/0/port").and_then(Value::as_u64);
         let port = port.and_then(|it| u16::try_from(it).ok());
-        let listed = items(&slice, "/endpoints").iter().filter_map(|it| {
-            let ip: IpAddr = text(it, "/addresses/0").parse().ok()?;
+        let listed = items(&slice, "/endpoints").iter().filter_map(|endpoint| {
+            let ip: IpAddr = text(endpoint, "/addresses/0").parse().ok()?;
             Some(SocketAddr::new(ip, port?))
         });
         let labels = slice.pointer("/metadata/labels");
-        let manager = labels.and_then(|it| it.get(PUBLISHED_BY.0));
+        let (label, gateways) = PUBLISHED_BY;
+        let manager = labels.and_then(|it| it.get(label));
         Ok(Slice {
             version: text(&slice, "/metadata/resourceVersion").to_owned(),
             address_type: text(&slice, "/addressType").to_owned(),
-            is_of_gateways: manager.is_some_and(|it| it == PUBLISHED_BY.1),
+            is_of_gateways: manager.is_some_and(|it| it == gateways),
             listed: listed.collect(),
         })
     }
@@ -78,13 +79,14 @@ impl Slice {
             .first()
             .ok_or(Error::InvalidRequest("no address to publish"))?;
         let endpoint = |it: &SocketAddr| json!({"addresses": [it.ip().to_string()], "conditions": {"ready": true}});
+        let (label, gateways) = PUBLISHED_BY;
         let slice = json!({
             "apiVersion": "discovery.k8s.io/v1",
             "kind": "EndpointSlice",
             "metadata": {
                 "name": "kubernetes",
                 "resourceVersion": self.version,
-                "labels": {"kubernetes.io/service-name": "kubernetes", (PUBLISHED_BY.0): PUBLISHED_BY.1},
+                "labels": {"kubernetes.io/service-name": "kubernetes", label: gateways},
             },
             "addressType": address_type(*first),
             "endpoints": addresses.iter().map(endpoint).collect::<Vec<_>>(),

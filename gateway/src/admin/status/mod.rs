@@ -256,7 +256,8 @@ pub(super) fn routes(router: Router) -> Router<AdminHandles> {
         let failures = Vec::from_iter(failures.map(|(name, why)| format!("{name} failed: {why}")));
         let name = cross_site::authority(&request).to_owned();
         let problem = (!failures.is_empty()).then(|| format!("not ready: {}", failures.join("; ")));
-        let extensions = request.into_parts().0.extensions;
+        let (parts, _) = request.into_parts();
+        let extensions = parts.extensions;
         let own = OwnRoutes { router, extensions };
         let config = own.read("config").await.unwrap_or_default();
         let readiness = Readiness::new(name, problem, &config);

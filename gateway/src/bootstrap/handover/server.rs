@@ -94,7 +94,9 @@ impl HandoverServer {
         &mut self,
         leave: impl FnOnce() + Send + 'static,
     ) {
-        let mut requests = std::mem::replace(&mut self.requests, mpsc::channel(1).1);
+        // The task takes the receiver, and leaves a closed one behind.
+        let (_, closed) = mpsc::channel(1);
+        let mut requests = std::mem::replace(&mut self.requests, closed);
         tokio::spawn(async move {
             match requests.recv().await {
                 Some(HandoverRequest::StopAccepting { stopped, .. }) => {
@@ -227,9 +229,9 @@ impl PassedSocket {
 fn sockets_message(sockets: &[PassedSocket]) -> String {
     let mut message = SOCKETS.to_owned();
     if is_supervised() || sockets.iter().any(|it| it.name.is_some()) {
-        for it in sockets {
+        for socket in sockets {
             message.push(' ');
-            message.push_str(it.name.as_deref().unwrap_or(UNNAMED));
+            message.push_str(socket.name.as_deref().unwrap_or(UNNAMED));
         }
     }
     if is_supervised() {

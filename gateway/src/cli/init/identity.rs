@@ -109,9 +109,9 @@ fn candidates(args: &InitArgs, survey: &Survey) -> Vec<(String, Pair)> {
         Some(first) if !allowed.iter().any(|it| it == GATEWAY) => first,
         _ => GATEWAY,
     };
-    let issued = authorities(args).into_iter().filter_map(|it| {
-        let origin = format!("a certificate issued from {}", it.file.display());
-        Some((origin, it.issue_client(name, args.days).ok()?))
+    let issued = authorities(args).into_iter().filter_map(|authority| {
+        let origin = format!("a certificate issued from {}", authority.file.display());
+        Some((origin, authority.issue_client(name, args.days).ok()?))
     });
     let files = CERTIFICATES.iter().filter_map(|it| beside(args, it));
     let copied = files.filter_map(|[cert, key]| {

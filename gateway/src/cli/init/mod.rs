@@ -271,7 +271,7 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey, ports: Option<Ports>) -
     if survey.has_admission_policies {
         objects += &format!(" -f {}", manifest("admission.yaml"));
     } else {
-        notes.push(format!("apply {policy} once you have Kubernetes 1.30"))
+        notes.push(format!("apply {policy} once you have Kubernetes 1.30"));
     }
     if args.observe {
         notes.push(format!(

@@ -127,10 +127,8 @@ impl Staged {
             Record::open(&self.out)?
         } else {
             // Only a new site is known to have no other copy.
-            self.names
-                .iter()
-                .any(|name| name == "sluice.yaml")
-                .then(|| Record::new(&self.out))
+            let is_new_site = self.names.iter().any(|name| name == "sluice.yaml");
+            is_new_site.then(|| Record::new(&self.out))
         };
         for (name, target) in self.names.iter().zip(targets()) {
             let moved = fs::rename(self.dir.join(name), &target);

@@ -360,8 +360,8 @@ impl Survey {
         let mut spec = seed.clone();
         spec.endpoints = urls.iter().cloned().map(EndpointSpec::new).collect();
         let mut cluster = probe(spec.clone()).await?;
-        let is_misnamed = |it: &EndpointView| {
-            cluster.probe_failure(&it.id) == Some(ProbeFailure::WrongServerName)
+        let is_misnamed = |endpoint: &EndpointView| {
+            cluster.probe_failure(&endpoint.id) == Some(ProbeFailure::WrongServerName)
         };
         if cluster.endpoints().iter().any(is_misnamed) {
             spec.tls.server_name = Some(SERVICE_NAME.to_owned());
@@ -467,7 +467,8 @@ impl Survey {
         let name = ServerName::try_from(name.to_owned()).ok()?;
         let tcp = TcpStream::connect((url.host(), url.port())).await.ok()?;
         let stream = connector.connect(name, tcp).await.ok()?;
-        let leaf = stream.get_ref().1.peer_certificates()?.first()?;
+        let (_, session) = stream.get_ref();
+        let leaf = session.peer_certificates()?.first()?;
         let (_, leaf) = x509_parser::parse_x509_certificate(leaf).ok()?;
         Some(names_in(&leaf))
     }

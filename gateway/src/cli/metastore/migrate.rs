@@ -212,7 +212,7 @@ impl MigrateArgs {
         let from = self.from.as_deref().map(|given| self.access(given, own));
         let own = [&self.to_cacert, &self.to_cert, &self.to_key];
         let to = self.to.as_deref().map(|given| self.access(given, own));
-        let origin = match (from, to, self.data_dir.clone()) {
+        let (from, to) = match (from, to, self.data_dir.clone()) {
             (Some(from), None, Some(dir)) => return self.into_directory(from, dir),
             (Some(from), Some(to), None) => (Origin::Live(from), to),
             (None, Some(to), Some(dir)) => (Origin::Directory(dir), to),
@@ -223,8 +223,8 @@ impl MigrateArgs {
         }
         let prefixes = self.prefix.into_iter().map(Bytes::from).collect();
         Ok(Job::Live(IntoLive {
-            from: origin.0,
-            to: origin.1,
+            from,
+            to,
             prefixes,
             pad: self.pad,
             overwrite: self.overwrite,

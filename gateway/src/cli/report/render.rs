@@ -141,35 +141,45 @@ fn rankings(page: &mut Page, offload: &Offload) {
 }
 
 fn protection(page: &mut Page, report: &Report) {
-    let it = &report.protection;
+    let counts = &report.protection;
     page.heading("Stopped or saved");
     for (feature, label, actual, would) in [
-        (Feature::Overload, "Queued", it.queued, it.would_queue),
-        (Feature::Overload, "Shed", it.shed, it.would_shed),
-        (Feature::RateRules, "Limited", it.limited, it.would_limit),
-        (Feature::Guards, "Denied", it.denied, it.would_deny),
+        (
+            Feature::Overload,
+            "Queued",
+            counts.queued,
+            counts.would_queue,
+        ),
+        (Feature::Overload, "Shed", counts.shed, counts.would_shed),
+        (
+            Feature::RateRules,
+            "Limited",
+            counts.limited,
+            counts.would_limit,
+        ),
+        (Feature::Guards, "Denied", counts.denied, counts.would_deny),
     ] {
-        let shown = shown(report.has(feature, Mode::Observe), actual, would);
+        let (shows_actual, shows_would) = shown(report.has(feature, Mode::Observe), actual, would);
         let unit = if feature == Feature::Guards {
             "by guards"
         } else {
             "requests"
         };
-        if shown.0 {
+        if shows_actual {
             page.line(label, &format!("{} {unit}", count(actual)));
         }
-        if shown.1 {
+        if shows_would {
             let label = format!("Would have {}", label.to_lowercase());
             page.line(&label, &format!("{} {unit}", count(would)));
         }
     }
-    page.list("Clients stopped", &it.clients);
-    page.list("Would have stopped", &it.would_stop_clients);
+    page.list("Clients stopped", &counts.clients);
+    page.list("Would have stopped", &counts.would_stop_clients);
     let bin = if report.has(Feature::Bin, Mode::Enforce) {
         format!(
             "batches: {}, objects: {}",
-            count(it.bin_batches),
-            count(it.bin_objects)
+            count(counts.bin_batches),
+            count(counts.bin_objects)
         )
     } else {
         "off".to_owned()

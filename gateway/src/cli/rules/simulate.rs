@@ -304,14 +304,17 @@ fn render(log: &LogSummary, items: &[Item], rejected: u64) -> String {
     if affected.is_empty() {
         return head + "The rules reject none of them.\n";
     }
-    let cells = |it: &&Item| {
+    let cells = |item: &&Item| {
         [
-            it.client.clone(),
-            it.requests.to_string(),
-            it.rejected.to_string(),
-            format!("{:.1}%", it.rejected as f64 * 100.0 / it.requests as f64),
-            it.first_rejected.map(timestamp).unwrap_or_default(),
-            it.rules
+            item.client.clone(),
+            item.requests.to_string(),
+            item.rejected.to_string(),
+            format!(
+                "{:.1}%",
+                item.rejected as f64 * 100.0 / item.requests as f64
+            ),
+            item.first_rejected.map(timestamp).unwrap_or_default(),
+            item.rules
                 .keys()
                 .map(String::as_str)
                 .collect::<Vec<_>>()

@@ -30,13 +30,13 @@ pub(in crate::control) fn lower_overload(
         let quota = etcd.quota.as_ref().map(|quota| quota.bytes());
         EtcdSettings::new(quota, lower_mode(mode))
     });
-    settings.client_breakers = spec.client_breakers.as_ref().map(|it| {
-        let factor = it.factor.get().get().into();
+    settings.client_breakers = spec.client_breakers.as_ref().map(|breakers| {
+        let factor = breakers.factor.get().get().into();
         ClientBreakers::new(
             factor,
-            it.after.get(),
-            it.open_for.get(),
-            it.ramp_over.get(),
+            breakers.after.get(),
+            breakers.open_for.get(),
+            breakers.ramp_over.get(),
         )
     });
     let settings =

@@ -148,7 +148,8 @@ async fn real_caller(
         Credential::ReviewedToken(digest) if !passes_tokens => {
             let confirmation = Box::pin(evidence.confirm_token(digest, ReviewWait::Short)).await?;
             if confirmation == Confirmation::Renewed {
-                user = evidence.identify(options).await?.0;
+                // The new review may have changed the user's groups.
+                (user, _) = evidence.identify(options).await?;
             }
             confirmation == Confirmation::Unavailable
         }
