@@ -52,6 +52,8 @@ impl Shares {
     fn of(limit: usize, workers: usize, serves_etcd: bool) -> Self {
         let reserve = FIXED + PER_WORKER * workers + RESERVE_MAX.min(limit / 8);
         let sockets = limit.saturating_sub(reserve);
+        // The apiservers' connections to the etcd listener get a reserve that clients cannot use
+        // up.
         let proxied = if serves_etcd {
             sockets - ETCD_RESERVE_MAX.min(sockets / 2)
         } else {

@@ -266,7 +266,8 @@ impl<'a> BaseComponents<'a> {
         Ok(store.map(|store| StoreService::of_open(store, users)))
     }
 
-    /// Starts to sample memory usage. What an embedded engine is still reading would look like load.
+    /// Starts to sample memory usage. Call it after the store has started, because the data that an
+    /// embedded engine is still reading would look like load.
     fn watch_memory(
         &self,
         usage: Option<memory::Source>,

@@ -122,6 +122,7 @@ async fn monitor(apiservers: &impl Apiservers, is_cut_off: &AtomicBool, move_cli
     loop {
         let responded = clock::now();
         until(|| apiservers.are_silent()).await;
+        // The probes have had responses for a while, so the last latency is out of date.
         if clock::since(responded) > UNREADY_AFTER {
             latency = Duration::ZERO;
         }

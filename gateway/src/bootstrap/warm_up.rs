@@ -49,6 +49,7 @@ impl WarmUp {
             }
         }
         let finished = CancellationToken::new();
+        // Dropping the guard ends the warm-up, which happens at once if no cache serves reads.
         let finish = finished.clone().drop_guard();
         if !serving.is_empty() {
             tokio::spawn(async move {

@@ -167,13 +167,14 @@ impl Assembler {
         let mut bins = Vec::new();
         let mut prepared = Vec::new();
         let mut tables = HashMap::new();
+        let is_reload = generation > 1;
         for cluster in &rules.clusters {
             let plan = lower_cluster(cluster, zone(config));
             let flows = FlowTable::new(&flows, &plan.name, &self.live)?;
             overloads.extend(lower_overload(rules, &plan.name)?.map(|it| (plan.name.clone(), it)));
             bins.extend(lower_bin(rules, &plan.name)?.map(|it| (plan.name.clone(), it)));
             let stores = &mut self.guard_stores;
-            if let Some(guards) = stores.prepare(config, rules, &plan.name, generation > 1)? {
+            if let Some(guards) = stores.prepare(config, rules, &plan.name, is_reload)? {
                 tables.insert(plan.name.clone(), guards);
             }
             prepared.push(self.prepare(plan, Arc::new(flows))?);
@@ -204,6 +205,33 @@ impl Assembler {
             .into_iter()
             .map(|(name, settings)| (name.clone(), self.overload(&name, settings)))
             .collect();
+        let routes = self.replace_clusters(rules, prepared, api);
+        self.bins = bins
+            .into_iter()
+            .filter_map(|(name, settings)| Some((name.clone(), self.bin(config, &name, settings)?)))
+            .collect();
+        let guards = tables.into_iter().filter_map(|(name, (table, store))| {
+            let cluster = self.cluster(&name)?;
+            let cache = Arc::clone(self.caches.get(&name)?);
+            Some((name, ClusterGuards::new(table, store, cluster, cache)))
+        });
+        let mut snapshot = RoutingSnapshot::new(generation, routes).with_unavailable(unavailable);
+        snapshot.certificates = super::certificates::list(config, rules);
+        snapshot.caches = self.caches.clone();
+        snapshot.overloads = self.overloads.clone();
+        snapshot.bins = self.bins.clone();
+        snapshot.guards = guards.collect();
+        Ok(snapshot)
+    }
+
+    /// Makes the prepared clusters and authenticators the active ones. Returns their routes in the
+    /// form that [`RoutingSnapshot::new`] takes.
+    fn replace_clusters(
+        &mut self,
+        rules: &RuleSet,
+        prepared: Vec<PreparedCluster>,
+        api: Option<PreparedApi>,
+    ) -> Vec<(Route, Vec<String>, bool)> {
         self.clusters.clear();
         self.authenticators.clear();
         self.guard_stores.forget_removed(rules);
@@ -225,22 +253,7 @@ impl Assembler {
                 .insert(LOCAL_CLUSTER.to_owned(), api.authn);
             routes.push((api.route, api.hosts, api.is_default));
         }
-        self.bins = bins
-            .into_iter()
-            .filter_map(|(name, settings)| Some((name.clone(), self.bin(config, &name, settings)?)))
-            .collect();
-        let guards = tables.into_iter().filter_map(|(name, (table, store))| {
-            let cluster = self.cluster(&name)?;
-            let cache = Arc::clone(self.caches.get(&name)?);
-            Some((name, ClusterGuards::new(table, store, cluster, cache)))
-        });
-        let mut snapshot = RoutingSnapshot::new(generation, routes).with_unavailable(unavailable);
-        snapshot.certificates = super::certificates::list(config, rules);
-        snapshot.caches = self.caches.clone();
-        snapshot.overloads = self.overloads.clone();
-        snapshot.bins = self.bins.clone();
-        snapshot.guards = guards.collect();
-        Ok(snapshot)
+        routes
     }
 
     /// A cluster's recycle bin with its new settings. It keeps its batches.

@@ -120,6 +120,7 @@ impl Checks {
                 finding.log();
             }
         }
+        // Tasks that are still current move back into `self`. Dropping the others stops them.
         let mut probers = std::mem::take(&mut self.probers);
         let mut previous = std::mem::take(&mut self.monitors);
         let monitors = rules.clusters.iter().filter_map(|configured| {

@@ -423,6 +423,7 @@ impl Control {
             source.replace(&spec).map_err(ReloadError::WebhookTls)?;
         }
         self.files = referenced_files(&self.config, &rules);
+        // This comes last, so that the next reload tries again if a step above has failed.
         self.active_digest = digest;
         Ok(())
     }

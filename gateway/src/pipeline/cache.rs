@@ -62,17 +62,20 @@ async fn read(
         .read_under(&context, &info, &headers, &mut admission)
         .await;
     let seats = admission.seats.take();
+    // Dropping the admission records its wait in the queue, and ends its borrow of the exchange.
     drop((admission, info, headers));
     exchange.trace.set_cache_result(&outcome);
     exchange.trace.switch_span(None);
     match outcome {
-        // A list can be served from a queue.
+        // A list may have waited in a queue, and a ban or a trip may have come meanwhile.
         Outcome::Served(response, _) => Ok(match limit::recheck(&exchange) {
             Ok(()) => exchange.respond(response),
             Err(refusal) => exchange.reject(refusal),
         }),
         Outcome::Rejected(refusal) => Ok(exchange.reject(refusal)),
         Outcome::Forward(mut forwarding) => {
+            // A list that has already waited for seats takes them along, so that it does not queue
+            // twice.
             match seats.transpose() {
                 Ok(seats) => exchange.seats = seats,
                 Err(refusal) => return Ok(exchange.reject(refusal)),

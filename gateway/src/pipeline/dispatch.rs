@@ -28,6 +28,8 @@ pub(super) struct Dispatch;
 
 impl Backend for Dispatch {
     async fn call(self, exchange: &mut Exchange) -> Result<Response<Body>, Refusal> {
+        // A read may have been admitted with an expired proof of its CA, in case the cache could
+        // serve it. That is not enough to forward it.
         confirm::require_ca_proof(exchange).await?;
         limit::recheck(exchange)?;
         let context = exchange.context();
@@ -50,6 +52,8 @@ impl Backend for Dispatch {
         let mut result = forward_to(cluster, &context, info, subset, request, served).await;
         cluster.recent_errors().observe(info, &mut result);
         let response = result?;
+        // The token may have been revoked, so the gateway must not act for it again without a new
+        // review.
         if response.status() == StatusCode::UNAUTHORIZED
             && let Some(digest) = exchange.caller.passed_token()
         {

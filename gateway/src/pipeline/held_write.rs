@@ -44,6 +44,7 @@ async fn may_remove_finalizer(exchange: &mut Exchange) -> Result<bool, Refusal> 
             let live = response.into_body().collect_up_to(OBJECT_BYTES_MAX).await;
             live.ok().is_none_or(|live| check.may_remove_from(&live))
         }
+        // Without the live object, the removal of a finalizer cannot be ruled out.
         _ => true,
     })
 }

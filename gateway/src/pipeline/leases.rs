@@ -34,7 +34,7 @@ impl<B: Backend> Backend for Renewing<B> {
     }
 }
 
-/// No apiserver sees this write, so it takes a confirmed caller.
+/// No apiserver sees this write, so the signature requires a confirmed caller.
 async fn write_for(_node: Confirmed, renewal: &mut Renewal, body: &[u8]) -> Option<Response<Body>> {
     renewal.write(body).await
 }

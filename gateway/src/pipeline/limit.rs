@@ -38,6 +38,7 @@ pub(super) fn recheck(exchange: &Exchange) -> Result<(), Refusal> {
     }
     let published = &exchange.features.published;
     let route = &exchange.route;
+    // A new ban comes only with a reload, and a trip only with a breaker.
     if published.load().generation == exchange.features.generation && !route.flows.has_breakers() {
         return Ok(());
     }
@@ -62,6 +63,8 @@ impl Limit {
 
     async fn wait(&self, waiting: Waiting, exchange: &mut Exchange) -> Result<Admission, Refusal> {
         if let Some(due) = waiting.due() {
+            // A request does not count for load shedding while it waits for its token, so it has to
+            // pass that check again afterwards.
             exchange.trace.reservation = None;
             // By then the connection takes no new requests, so the retry goes to another process.
             let draining = exchange.connection.drain.ending.cancelled();

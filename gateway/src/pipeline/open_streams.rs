@@ -84,12 +84,14 @@ impl OpenStreams {
     pub(super) fn register(self: &Arc<Self>, mut stream: Stream, route: &Route) -> Registration {
         let entry = self.groups.entry(GroupKey::of(&stream));
         let mut group = entry.or_insert_with(|| self.start_group(&stream, route));
+        // Streams with equal headers share one copy, because a connection can have dozens of them.
         if stream.headers == group.headers {
             stream.headers = Arc::clone(&group.headers);
         } else {
             group.headers = Arc::clone(&stream.headers);
         }
         let stream = Arc::new(stream);
+        // The supervisor reacts to a drain only once, and so has missed this stream.
         if group.is_draining {
             end_in_turn(&stream);
         }
@@ -127,7 +129,7 @@ impl OpenStreams {
         mut trips: watch::Receiver<()>,
     ) {
         let mut ending = pin!(connection.drain.ending.cancelled().fuse());
-        // Nothing announces a new snapshot.
+        // Nothing announces a new snapshot, so a timer looks for one that turns the checks on.
         let mut next_look = pin!(pause(self.interval));
         loop {
             tokio::select! {

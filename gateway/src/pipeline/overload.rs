@@ -83,6 +83,7 @@ impl<B: Backend> Backend for Queued<B> {
         if let Some(overload) = overload.filter(|_| Overload::covers(&exchange.info)) {
             let arrived = clock::now();
             let caller = caller_of(exchange.caller.name(), exchange.client, &exchange.admission);
+            // A list may already have got its seats while it waited for the cache.
             let admitted = if let Some(seats) = exchange.seats.take() {
                 *seats
             } else {

@@ -151,12 +151,15 @@ impl Stream {
         let verdict = match authenticating.await {
             Ok(verdict) => verdict,
             Err(refusal) => {
+                // Only a definite rejection closes the stream. An outage of the authenticator does
+                // not.
                 return !matches!(
                     refusal.code,
                     StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN
                 );
             }
         };
+        // An unverified stream has a placeholder for its user, so its name is expected to change.
         if self.is_verified.load(Ordering::Relaxed) && verdict.user.name != self.user().name {
             return false;
         }

@@ -213,7 +213,7 @@ impl Trace {
     pub(super) fn attempts(&mut self, method: &Method) -> Option<Attempts> {
         let spans = self.spans.as_mut()?;
         let attempts = Attempts::default();
-        // Those of a guard's dry run, of which this request is no retry.
+        // Earlier attempts belong to a guard's dry run, so this request does not count as their retry.
         spans.record_attempts();
         spans.attempts_recorded = 0;
         spans.forwarded = Some(Forwarded {
@@ -549,6 +549,7 @@ impl BodyObserver for Trace {
     fn ended(&mut self, whole: bool) {
         let now = clock::now();
         self.record_progress(now);
+        // Dropping the trace calls this again. Taking the event reports the request only once.
         if let Some(mut event) = self.event.take() {
             event.took = now.saturating_duration_since(self.started);
             event.broken = !whole;
@@ -584,12 +585,12 @@ impl BodyObserver for Trace {
 impl Drop for Trace {
     fn drop(&mut self) {
         // The client disconnected. That is the normal end of a watch, and an error otherwise.
-        let is_watch = self
+        let is_long_running = self
             .event
             .as_ref()
             .and_then(|event| event.info.as_ref())
             .is_some_and(RequestInfo::is_long_running);
-        self.ended(is_watch);
+        self.ended(is_long_running);
     }
 }
 

@@ -143,6 +143,7 @@ async fn accept(
             }
         };
         let mut channel = Channel::new(stream);
+        // This process cannot go on with a closed store, so it must learn if the peer gives up.
         let mut has_store = false;
         match serve_peer(&mut channel, &sockets, &sender, &mut has_store).await {
             Ok(true) => return,

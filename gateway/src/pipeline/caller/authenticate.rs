@@ -136,6 +136,8 @@ async fn real_caller(
     // Each error doubles an informer's pause, which would outlast the start of the apiservers.
     options.outwaits_start = evidence.info.is_watch();
     let (mut user, mut credential) = evidence.identify(options).await?;
+    // An expired proof of the CA is enough only for a stale read from the cache. Any other request
+    // waits for a new proof.
     if credential == Credential::UnprovenCertificate && !may_be_stale_read(evidence.info, features)
     {
         options.allows_expired_proof = false;
@@ -189,6 +191,7 @@ async fn try_impersonate(
     caller: &Caller,
 ) -> Result<Option<(authn::Caller, bool)>, Refusal> {
     let reviewing = evidence.impersonate(Arc::clone(&caller.name.user));
+    // Going on without the review could evade a ban or a breaker, so its result is required.
     if could_refuse_some_caller(evidence, trace, caller) {
         return reviewing.await.map(Some);
     }
@@ -199,6 +202,7 @@ async fn try_impersonate(
         Ok(Err(refusal)) => match refusal.code {
             // A cached denial may be outdated.
             StatusCode::FORBIDDEN if has_token => return Ok(None),
+            // The review itself has failed, which is treated like a timeout.
             StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {}
             _ => return Err(refusal),
         },

@@ -50,6 +50,7 @@ pub(in crate::pipeline) async fn for_local_response(
         return Some(Confirmed::of(exchange));
     };
     let cluster = exchange.route.cluster();
+    // A missing proof is excused only for a stale response, while no apiserver is usable.
     let is_outage =
         is_stale && cluster.is_some_and(|cluster| cluster.usable_endpoints().is_empty());
     let is_valid = match unconfirmed {
