@@ -102,7 +102,7 @@ impl Caller {
     }
 }
 
-/// Lets a request through, or answers 401 or 403.
+/// Passes a request on, or responds with 401 or 403.
 pub(super) async fn guard(
     State(access): State<Arc<ArcSwap<Access>>>,
     request: Request,
@@ -174,7 +174,7 @@ async fn authenticate(roles: Option<&Roles>, head: &Parts) -> Result<Caller, Ref
     Err(refuse(StatusCode::UNAUTHORIZED, "Unauthorized", message))
 }
 
-/// Health is asked by kubelets and load balancers, which have no certificate.
+/// Kubelets and load balancers check health without a client certificate.
 fn is_open(path: &str) -> bool {
     ["/livez", "/readyz"].iter().any(|open| {
         let rest = path.strip_prefix(open);

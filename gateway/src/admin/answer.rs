@@ -57,7 +57,7 @@ pub(super) fn items(items: &impl Serialize) -> Response {
     json(&serde_json::json!({ "items": items }))
 }
 
-/// A `Status` that says what was done.
+/// A `Status` that describes a change.
 pub(super) fn done(code: StatusCode, message: &str) -> Response {
     let status = serde_json::json!({
         "kind": "Status",

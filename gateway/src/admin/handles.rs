@@ -92,7 +92,7 @@ pub struct AdminChange {
 
 /// Records the changes requested through the admin API.
 pub trait AuditSink: Send + Sync {
-    /// Called once for each attempt, before it is answered. Must not wait.
+    /// Called once for each attempt, before its response is sent. It must not block.
     fn record(&self, change: &AdminChange);
 
     /// As [`AuditSink::record`], with the status code of the response.

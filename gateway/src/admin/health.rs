@@ -1,8 +1,8 @@
-//! `/livez` and `/readyz`, in the form of kube-apiserver's: `ok`, or with `?verbose` a line a
-//! check; `?exclude=` leaves checks out, and `/readyz/<check>` asks one. `/readyz?strict` has one
+//! `/livez` and `/readyz`, in the form of kube-apiserver's: `ok`, or with `?verbose` a line for each
+//! check; `?exclude=` leaves checks out, and `/readyz/<check>` runs one. `/readyz?strict` has one
 //! more check. It is a parameter, so that an older release responds with its plain readiness.
 //!
-//! Checks answer from what is known already and never wait. Reasons are shown only to callers of
+//! Checks only read existing state and never wait. Reasons are shown only to callers of
 //! the admin API; anybody else learns which check failed.
 
 use std::fmt::Write as _;

@@ -1,9 +1,9 @@
 //! The operator's API: breakers, flows, endpoints, profiles, configuration, health, metrics.
 //!
-//! It listens on a port of its own with TLS, and knows its callers by client certificate (the
-//! common name is the user, organizations are groups) or bearer token. Only `/livez` and `/readyz` answer anybody.
-//! Every change is handed to an [`AuditSink`], refused ones too. It owns nothing: all it shows and
-//! moves comes through [`AdminHandles`], and errors are Kubernetes `Status` objects.
+//! It listens on its own port with TLS, and authenticates callers by client certificate (the common
+//! name is the user, organizations are groups) or bearer token. Only `/livez` and `/readyz` need no
+//! credential. Every change goes to an [`AuditSink`], even if it is rejected. The API owns no state:
+//! it reads and changes everything through [`AdminHandles`]. Errors are Kubernetes `Status` objects.
 
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ pub use sluice_policy::breakers::{BreakerError, BreakerRow, EndpointBreakers};
 pub(crate) use starting::StartingListener;
 pub(crate) use views::VERSION;
 
-/// All that the admin API shows and moves.
+/// The state that the admin API reads and changes.
 #[derive(Clone)]
 pub struct AdminHandles {
     /// Who may call; swapped on reload.
@@ -64,7 +64,7 @@ pub struct AdminHandles {
     pub live: Arc<LiveState>,
     /// Breakers of endpoints.
     pub endpoint_breakers: Arc<dyn EndpointBreakers>,
-    /// The rules in force, with their counters.
+    /// The active rules, with their counters.
     pub flows: Source<Vec<FlowView>>,
     /// The endpoints of all upstream clusters.
     pub endpoints: Source<serde_json::Value>,
@@ -72,15 +72,15 @@ pub struct AdminHandles {
     pub profiles: Source<serde_json::Value>,
     /// The metrics, in Prometheus' text format.
     pub metrics: Source<String>,
-    /// What `/livez` and `/readyz` ask.
+    /// The checks of `/livez` and `/readyz`.
     pub health: Arc<HealthChecks>,
-    /// The process's configuration and end.
+    /// The process's configuration and shutdown.
     pub control: Arc<dyn Control>,
-    /// Where changes are written down.
+    /// Records changes in the audit log.
     pub audit: Arc<dyn AuditSink>,
 }
 
-/// The API over those handles. [`serve()`] puts it on a listener; whoever else does must put a
+/// The API over those handles. [`serve()`] serves it on a listener. Any other server must put a
 /// [`Peer`] into each request's extensions.
 pub fn router(handles: AdminHandles) -> Router {
     router_with(handles, Router::new())

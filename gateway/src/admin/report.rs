@@ -66,7 +66,7 @@ pub(crate) fn large_resource_text(resource: &LargeResource) -> String {
     printable(&format!("{name} (objects: {objects}{bytes}){creator}"))
 }
 
-/// The text is no period, or longer than reports are kept.
+/// The text is not a period, or the period is longer than reports are kept.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a period of at most {KEPT_DAYS} days; write 1h, 24h or 7d")]
 pub(crate) struct InvalidPeriod(String);

@@ -29,14 +29,14 @@ const CONNECTIONS_MAX: usize = 256;
 /// The time allowed for the handshake, and for each request's headers.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Until open requests must be answered once `drain` is cancelled: none takes longer.
+/// How long open requests get to finish once `drain` is cancelled. None takes longer.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 
-/// After an accept failed (file descriptors have run out, mostly), before the next.
+/// The pause after a failed accept, which mostly means that file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Serves until `drain` is cancelled and open requests are answered. `tls` is asked anew for each
-/// connection, so that reloaded certificates hold for the next one.
+/// Serves until `drain` is cancelled and open requests have finished. `tls` is called for each
+/// connection, so that reloaded certificates apply to the next one.
 pub async fn serve(
     listener: TcpListener,
     tls: Source<Arc<ServerConfig>>,

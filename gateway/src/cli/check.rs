@@ -1,8 +1,8 @@
-//! `sluice check`: says everything that is wrong with a configuration before anything runs on it.
+//! `sluice check`: reports every error in a configuration before a gateway uses it.
 //!
 //! It goes as far as a start would, short of opening sockets: files that are named are read and
-//! used. Exit code 0 when a start would take it, 1 when not. Only `--live` and `--print-rbac`
-//! contact the clusters.
+//! used. The exit code is 0 if a start would accept it, and 1 otherwise. Only `--live` and
+//! `--print-rbac` contact the clusters.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -122,7 +122,7 @@ pub(super) fn block_on<T>(work: impl Future<Output = T>) -> io::Result<T> {
     Ok(done)
 }
 
-/// All faults with their excerpts, and how many there are.
+/// All errors with their excerpts, and how many there are.
 pub(super) fn format_diagnostics(faults: &Diagnostics) -> String {
     format!("{}\n\n{}\n", faults.render(), faults_word(faults.len()))
 }

@@ -1,8 +1,8 @@
-//! `sluice import kubegateway`: what a peer's objects are in this gateway's own form.
+//! `sluice import kubegateway`: converts KubeGateway's objects to this gateway's format.
 //!
-//! The objects go to standard output, what differs to standard error, and keys nowhere unless a
-//! folder for them is named: a terminal is no place for them. A rules folder takes the peer's
-//! objects as they are as well; this is for whoever wants to leave its form behind.
+//! The objects go to standard output, and the differences to standard error. Private keys are written
+//! only if a directory is named for them, so that they never appear in a terminal. The rules directory
+//! also accepts KubeGateway's objects unchanged, so converting them is optional.
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::Write as _;
@@ -62,7 +62,7 @@ pub fn run(args: &ImportArgs) -> ExitCode {
     }))
 }
 
-/// The objects, and what there is to say of them.
+/// Returns the converted objects, and the notes on them.
 fn import(
     files: &[PathBuf],
     secrets: Option<&Path>,

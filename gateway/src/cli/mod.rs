@@ -102,7 +102,7 @@ enum Command {
     Completion(completion::CompletionArgs),
 }
 
-/// Reads the command line and does what it says.
+/// Parses the command line and runs the command.
 #[must_use]
 pub fn main() -> ExitCode {
     forgo_core_dumps();
@@ -153,8 +153,8 @@ fn forgo_core_dumps() {
     }
 }
 
-/// The exit code of a process that served: 0 when it drained or was taken over from, 1 when it failed, and what a shell
-/// says of a signal when that cut the end short.
+/// The exit code of a process that served: 0 after a drain or a handover, and 1 after a failure. If a
+/// signal cut the shutdown short, it is 128 plus the signal's number, as in a shell.
 fn ended(served: Result<Ended, impl std::fmt::Display>) -> ExitCode {
     const SIGNALLED: u8 = 128;
     sluice_observe::telemetry::flush_logs();
@@ -170,7 +170,7 @@ fn succeed(text: &str) -> ExitCode {
     output::print(text).map_or_else(fail, |()| ExitCode::SUCCESS)
 }
 
-/// Prints why a command failed, in one line to standard error, and answers with exit code 1.
+/// Prints why a command failed, in one line to standard error, and returns exit code 1.
 fn fail(why: impl std::fmt::Display) -> ExitCode {
     sluice_observe::telemetry::log_fatal(&format!("sluice: {why}"));
     ExitCode::FAILURE

@@ -1,4 +1,5 @@
-//! `sluice run`: the gateway by a process file, or all-in-one by a development directory.
+//! `sluice run`: runs the gateway from a configuration file, or all-in-one from a development
+//! directory.
 
 use std::error::Error;
 use std::io;

@@ -1,12 +1,13 @@
-//! Replicas tell each other what they have admitted under global rates, through an etcd API.
+//! Replicas share what they have admitted under global rates, through an etcd API.
 //!
-//! All of them write one key and watch it: each version is one replica's report, and nothing has to be
-//! cleaned up behind one that dies. A replica that sees its own report come back knows that it is
-//! heard and that it has heard all before, and is in touch for a moment from when it wrote that. No
-//! request waits for any of this, and touch runs out by itself, whatever becomes of this task.
+//! All of them write one key and watch it. Each version is one replica's report, so a replica that
+//! dies leaves nothing to clean up. When a replica's own report comes back, it knows that the others
+//! can read it, and that it has read all earlier ones. It then counts as connected for a short time
+//! from when it wrote that report. No request waits for any of this, and that time expires by itself,
+//! even if this task hangs.
 //!
-//! Bound: one connection, one report on its way. It knows no rule and no request; what a report does
-//! to a bucket is [`sluice_ratelimit::Global`]'s affair.
+//! There is one connection, and at most one write in flight. This module knows no rules or requests:
+//! [`sluice_ratelimit::Global`] applies a report to the buckets.
 
 mod breaker_store;
 mod report;
@@ -28,20 +29,21 @@ use tonic::transport::Channel;
 
 use self::session::SessionError;
 
-/// Before the next endpoint is tried: short enough that the loss of one member costs no touch.
+/// The pause before the next endpoint is tried. It is short enough that a replica still counts as
+/// connected after the loss of one member.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// Far longer than a replica that is in touch stays silent.
+/// Far longer than a connected replica stays silent.
 const PEER_TTL: Duration = Duration::from_secs(10);
 
-/// Where replicas meet.
+/// The store and the key through which replicas share their usage.
 #[derive(Clone, Debug)]
 pub(crate) struct ReplicasSpec {
     pub(crate) access: Access,
     pub(crate) key: Bytes,
 }
 
-/// This replica's side.
+/// This replica's part in the sharing.
 pub(crate) struct Replicas {
     addresses: Vec<Address>,
     tls: TlsFiles,
@@ -60,7 +62,7 @@ pub(crate) struct Replicas {
 }
 
 impl Replicas {
-    /// Tries addresses and certificates out, without connecting. Blocking.
+    /// Checks the addresses and certificates, without connecting. Blocking.
     pub(crate) fn new(spec: ReplicasSpec, live: &Arc<LiveState>) -> Result<Arc<Self>, AccessError> {
         let addresses = spec.access.addresses()?;
         spec.access.tls.client(&addresses)?;
@@ -78,16 +80,16 @@ impl Replicas {
         }))
     }
 
-    /// Keeps in touch until it is stopped.
+    /// Shares usage, trying each endpoint in turn, until it is stopped.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let in_turn = async {
-            // An outage is said once for each endpoint, and not five times a second.
+            // An outage is logged once for each endpoint, and not five times a second.
             let mut failures = 0_usize;
             for address in self.addresses.iter().cycle() {
                 let echoed = self.echoed.load(Ordering::Relaxed);
                 let Err(error) = session::run(&self, address).await;
                 *self.last_error.lock() = format!("{}: {error}", address.url);
-                // Two that came back were touch.
+                // Two reports came back, so the session had worked, and this is a new outage.
                 if self.echoed.load(Ordering::Relaxed) > echoed + 1 {
                     failures = 0;
                 }
@@ -107,7 +109,7 @@ impl Replicas {
     }
 
     async fn connect(&self, address: &Address) -> Result<Channel, SessionError> {
-        // Read each time: certificates are renewed.
+        // The files are read for each connection, because certificates get renewed.
         let files = self.tls.clone();
         let addresses = self.addresses.clone();
         let tls = tokio::task::spawn_blocking(move || files.client(&addresses)).await??;

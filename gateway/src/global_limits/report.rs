@@ -3,7 +3,7 @@
 //! | bytes | what |
 //! | --- | --- |
 //! | 1 | the format, 1 |
-//! | 16 | who tells: a random number of its process |
+//! | 16 | the sender: a random number of its process |
 //! | 8 | when, in nanoseconds of its own clock; nobody else reads it |
 //! | 40 each | rule (8), fields (16), the quota's interval in nanoseconds (8) and burst (4), admissions (4) |
 
@@ -18,7 +18,7 @@ const FORMAT: u8 = 1;
 /// Keys in one report: 640 KiB, where an etcd takes 1.5 MiB; 80,000 different ones a second.
 pub(super) const KEYS_MAX: usize = 16_384;
 
-/// See the module.
+/// One replica's usage since its last report, in the format of the module's table.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Report {
     pub(super) by: u128,

@@ -1,7 +1,7 @@
 //! Publishes and receives usage over one connection, until it fails or falls behind.
 //!
-//! Nothing is made up for afterwards: old news, taken out of a bucket in one lump, would refuse
-//! clients who have kept to their rate.
+//! Usage from an outage is not reported afterwards. Deducting it from a bucket all at once would
+//! reject clients that have kept to their rate.
 
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
@@ -21,18 +21,18 @@ use tonic::{Status, Streaming};
 use super::Replicas;
 use super::report::{KEYS_MAX, Report};
 
-/// From one report to the next: a fifth of the smallest burst comes back in it.
-const TELL_EVERY: Duration = Duration::from_millis(200);
+/// The interval between reports. A fifth of the smallest burst is refilled in that time.
+const REPORT_EVERY: Duration = Duration::from_millis(200);
 
-/// How long a report that came back keeps its replica in touch, from when it was written: the share
-/// has to hold within a second of an outage.
+/// How long a report that came back keeps its replica connected, from when it was written. A replica
+/// must fall back to its own share within a second of an outage.
 const LIVENESS_TTL: Duration = Duration::from_millis(900);
 
-/// For a connection and the beginning of the watch; then the next endpoint has its turn.
+/// The time allowed for connecting and starting the watch, before the next endpoint is tried.
 const BEGIN_MAX: Duration = Duration::from_secs(3);
 
-/// One answer of the watch: a second of the largest reports of twenty replicas.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// The largest watch response. It holds one second of the largest reports of twenty replicas.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// Why the connection to the store failed, or a call on it.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ pub(crate) enum SessionError {
     WatchEnded,
 }
 
-/// Ends only with the reason why.
+/// Runs until the session fails.
 pub(super) async fn run(
     replicas: &Replicas,
     address: &Address,
@@ -64,7 +64,8 @@ pub(super) async fn run(
     let begun = timeout(BEGIN_MAX, begin(replicas, address)).await;
     let (channel, watch) = begun.map_err(|_| SessionError::StartTimeout)??;
     if !replicas.is_in_touch() {
-        replicas.live.global.take_usage(0); // left from before the outage
+        // Discard the usage that is left from before the outage.
+        replicas.live.global.take_usage(0);
     }
     tokio::select! {
         ended = publish_usage(replicas, channel) => ended,
@@ -82,16 +83,16 @@ async fn begin(
         ..Default::default()
     };
     let client = pb::watch_client::WatchClient::new(channel.clone());
-    let mut client = client.max_decoding_message_size(ANSWER_BYTES_MAX);
+    let mut client = client.max_decoding_message_size(RESPONSE_BYTES_MAX);
     let mut watch = client.watch(etcd::one_watch(create)).await?.into_inner();
-    // Its first answer says that it stands: what is written from now on comes back.
+    // The first response confirms the watch, so every later write will come back.
     next(&mut watch).await?;
     Ok((channel, watch))
 }
 
 async fn publish_usage(replicas: &Replicas, channel: Channel) -> Result<Infallible, SessionError> {
     let mut store = pb::kv_client::KvClient::new(channel);
-    let mut ticks = interval(TELL_EVERY);
+    let mut ticks = interval(REPORT_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
@@ -120,21 +121,22 @@ async fn receive_usage(
     let mut due = now(replicas) + LIVENESS_TTL;
     let mut has_echoed = false;
     loop {
-        let answer = timeout(due.since(now(replicas)), next(&mut watch)).await;
+        let response = timeout(due.since(now(replicas)), next(&mut watch)).await;
         let now = now(replicas);
-        // By the clock, too: after a pause of this process its backlog is there at once.
-        let Some(answer) = answer.ok().filter(|_| now < due) else {
+        // Check the clock too. After a pause of this process, the backlog is ready at once, so the
+        // timeout does not fire.
+        let Some(response) = response.ok().filter(|_| now < due) else {
             return Err(SessionError::ReportTimeout);
         };
-        for version in answer?.events.into_iter().filter_map(|event| event.kv) {
+        for version in response?.events.into_iter().filter_map(|event| event.kv) {
             let kind = match Report::decode(&version.value) {
                 Some(report) if report.by == replicas.id => {
                     due = due.max(report.at.min(now) + LIVENESS_TTL);
                     if global.is_connected(now) {
                         global.set_connected_until(due);
                     } else if has_echoed {
-                        // Not by the first: a store too slow for two would give each new connection
-                        // a moment of the whole rate, of which nobody is ever told.
+                        // The first report is not enough. A store that is too slow for two would give
+                        // each new connection the whole rate for a moment, which is never reported.
                         tracing::info!("global limits are shared with the other replicas");
                         global.set_connected_until(due);
                     }
@@ -158,9 +160,9 @@ async fn receive_usage(
 
 async fn next(watch: &mut Streaming<pb::WatchResponse>) -> Result<pb::WatchResponse, SessionError> {
     match watch.message().await? {
-        Some(answer) if !answer.canceled => Ok(answer),
-        Some(answer) => Err(SessionError::WatchCancelled {
-            reason: answer.cancel_reason,
+        Some(response) if !response.canceled => Ok(response),
+        Some(response) => Err(SessionError::WatchCancelled {
+            reason: response.cancel_reason,
         }),
         None => Err(SessionError::WatchEnded),
     }

@@ -34,7 +34,7 @@ pub(super) enum InitError {
     Write(#[from] WriteError),
     #[error("nothing was written, because these options give an invalid configuration:\n{errors}")]
     InvalidConfiguration { errors: String },
-    /// The cluster could not be asked for the gateway's user.
+    /// The gateway's user could not be looked up in the cluster.
     #[error(transparent)]
     Cluster(#[from] CheckError),
     #[error(

@@ -18,7 +18,7 @@ use super::serve::time;
 use crate::cli::fail;
 use crate::cli::progress::Progress;
 
-/// What a shell says of a process that was ended by Ctrl-C.
+/// The exit code that a shell reports for a process that was interrupted by Ctrl-C.
 const INTERRUPTED: i32 = 130;
 
 #[derive(Debug, Args)]
@@ -94,7 +94,7 @@ pub(in crate::cli) struct MigrateArgs {
     to_key: Option<PathBuf>,
 }
 
-/// What was asked for.
+/// The migration that the flags select.
 #[derive(Debug)]
 enum Job {
     Directory(IntoDirectory),
@@ -129,7 +129,7 @@ async fn work(job: Job) -> Result<Done, MigrateError> {
     }
 }
 
-/// The first signal asks for an end, the second one is it: all that is done can be gone on with.
+/// The first signal requests a stop, and the second exits at once. The migration can be resumed.
 async fn end_on_signal(stop: CancellationToken) {
     let Ok(mut signals) = crate::bootstrap::ShutdownSignals::listen() else {
         return;

@@ -30,7 +30,7 @@ pub(in crate::cli) struct SnapshotFlags {
 }
 
 impl SnapshotFlags {
-    /// The schedule asked for, if one is.
+    /// The schedule that the flags describe, if any.
     pub(super) fn lower(self, data_dir: &Path) -> Option<Schedule> {
         Some(Schedule {
             dir: self.snapshots_dir?,

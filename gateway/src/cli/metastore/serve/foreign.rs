@@ -1,8 +1,8 @@
-//! Flags of etcd that mean nothing here, or cannot be had.
+//! Flags of etcd that have no effect here, or are not supported.
 //!
-//! A unit file that ran a single etcd has some of them. Those that change nothing that is promised
-//! are taken, with one line that says why they have no effect; those whose promise would be broken
-//! in silence are refused.
+//! A unit file that ran a single etcd has some of them. Those that affect no guarantee are accepted,
+//! with one line that explains why they have no effect. The others are rejected, because ignoring them
+//! would silently break their guarantee.
 
 use clap::builder::ValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};

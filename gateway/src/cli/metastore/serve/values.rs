@@ -1,4 +1,4 @@
-//! Values as etcd's flags write them: times, URLs, lists, what is kept by compaction.
+//! Parses values in the syntax of etcd's flags: durations, URLs, lists and compaction retention.
 
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
@@ -35,10 +35,10 @@ pub(in crate::cli::metastore) fn time(text: &str) -> Result<Duration, InvalidDur
     if text.is_empty() {
         return Err(fault());
     }
-    // Whole nanoseconds, so that 0.1s is what it says.
+    // Round to whole nanoseconds, because a float cannot hold a value such as 0.1s exactly.
     let nanos = (sum * 1e9).round();
     let read = Duration::try_from_secs_f64(nanos / 1e9).map_err(|_| fault())?;
-    // What Go can hold: some 292 years.
+    // This is the longest duration in Go, about 292 years.
     let greatest = Duration::from_nanos(u64::MAX / 2);
     Some(read)
         .filter(|time| *time <= greatest)
