@@ -174,13 +174,13 @@ fn backend(explained: &Explanation) -> Vec<String> {
         (_, Some(reason)) => format!("an apiserver (cache miss: {reason})"),
         (_, None) => "an apiserver".to_owned(),
     };
-    let endpoints = explained.endpoints.iter().map(|it| {
-        let state = if it.available {
+    let endpoints = explained.endpoints.iter().map(|endpoint| {
+        let state = if endpoint.available {
             "available"
         } else {
             "unavailable"
         };
-        format!("  {} ({state})", it.endpoint)
+        format!("  {} ({state})", endpoint.endpoint)
     });
     std::iter::once(first).chain(endpoints).collect()
 }

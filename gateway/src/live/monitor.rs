@@ -194,25 +194,31 @@ impl Monitor {
             self.settings_retry = REJECTED_EVERY;
         }
         if clock::now() >= self.settings_due {
-            let (findings, serves_pods) = settings(api, user, needs).await;
-            let mut is_well = !findings.iter().any(|it| it.is_error);
-            if needs.pods.is_some() {
-                // A request that fails under load must not take a working replica out of the Service.
-                if let Some(serves_pods) = serves_pods {
-                    self.serves_pods.store(serves_pods, Ordering::Relaxed);
-                }
-                is_well &= serves_pods == Some(true);
-            }
-            let pause = if is_well {
-                SETTINGS_EVERY
-            } else {
-                self.settings_retry
-            };
-            self.settings_retry = ERRORS_EVERY.min(self.settings_retry * 2);
-            self.settings_due = clock::now() + pause;
-            self.of_settings.update(findings);
+            self.check_settings(api, user).await;
         }
         self.check_published_cas(api).await;
+    }
+
+    /// Checks what all apiservers share, and schedules the next check. While there are errors, it is
+    /// retried with a growing pause.
+    async fn check_settings(&mut self, api: &Api, user: &str) {
+        let (findings, serves_pods) = settings(api, user, &self.needs).await;
+        let mut is_well = !findings.iter().any(|it| it.is_error);
+        if self.needs.pods.is_some() {
+            // A request that fails under load must not take a working replica out of the Service.
+            if let Some(serves_pods) = serves_pods {
+                self.serves_pods.store(serves_pods, Ordering::Relaxed);
+            }
+            is_well &= serves_pods == Some(true);
+        }
+        let pause = if is_well {
+            SETTINGS_EVERY
+        } else {
+            self.settings_retry
+        };
+        self.settings_retry = ERRORS_EVERY.min(self.settings_retry * 2);
+        self.settings_due = clock::now() + pause;
+        self.of_settings.update(findings);
     }
 }
 

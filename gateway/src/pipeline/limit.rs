@@ -38,7 +38,7 @@ pub(super) fn recheck(exchange: &Exchange) -> Result<(), Refusal> {
     }
     let published = &exchange.features.published;
     let route = &exchange.route;
-    // A new ban comes only with a reload, and a trip only with a breaker.
+    // A new ban needs a reload, and a trip shows as an open breaker.
     if published.load().generation == exchange.features.generation && !route.flows.has_breakers() {
         return Ok(());
     }

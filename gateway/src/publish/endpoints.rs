@@ -68,7 +68,7 @@ async fn correct(
     let is_correct = |current: Value| {
         let labels = current.pointer("/metadata/labels");
         current.get("subsets") == Some(&subsets)
-            && labels.and_then(|current| current.get(SKIP_MIRROR)?.as_str()) == Some("true")
+            && labels.and_then(|labels| labels.get(SKIP_MIRROR)?.as_str()) == Some("true")
     };
     if !current.is_some_and(is_correct) {
         let endpoints = json!({

@@ -101,16 +101,7 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
         return Err(InitError::NothingRenewed { report });
     }
     let probes = Probes::update(args, &authorities, &clients.new).map_err(PkiError::Issue)?;
-    for root in &probes.issued {
-        report += &format!(
-            "Issued a probe for the client CA {}.\n",
-            certificates::describe(root)
-        );
-    }
-    let rules = std::fs::read_to_string(args.out.join("rules/cluster.yaml")).unwrap_or_default();
-    if !probes.issued.is_empty() && !rules.contains(PROBE_SETTING) {
-        report += &format!("spec.clients in rules/cluster.yaml must have:\n    {PROBE_SETTING}\n");
-    }
+    report += &report_probes(args, &probes);
     if tls.join("gateway.token").exists() {
         report += "note: the token in tls/gateway.token is not renewed by this command\n";
     }
@@ -126,6 +117,22 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
     staged.write(Vec::from_iter(seen.file()))?;
     staged.commit()?;
     Ok(report + &next_steps(args))
+}
+
+/// Names the new probes, and the setting that they need if the rules lack it.
+fn report_probes(args: &InitArgs, probes: &Probes) -> String {
+    let mut report = String::new();
+    for root in &probes.issued {
+        report += &format!(
+            "Issued a probe for the client CA {}.\n",
+            certificates::describe(root)
+        );
+    }
+    let rules = std::fs::read_to_string(args.out.join("rules/cluster.yaml")).unwrap_or_default();
+    if !probes.issued.is_empty() && !rules.contains(PROBE_SETTING) {
+        report += &format!("spec.clients in rules/cluster.yaml must have:\n    {PROBE_SETTING}\n");
+    }
+    report
 }
 
 fn next_steps(args: &InitArgs) -> String {
