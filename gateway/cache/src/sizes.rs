@@ -95,8 +95,8 @@ async fn sample(client: Client<'_>, key: &FeedKey) -> Result<FeedStatus, SourceE
         };
         bytes += page.bytes as u64;
         remaining = page.list.remaining;
-        let names = (&*key.api_version(), page.list.kind.trim_end_matches("List"));
-        let codec = Codec::of_kind(key.encoding, names, page.list.is_custom);
+        let kind = page.list.kind.trim_end_matches("List");
+        let codec = Codec::of_kind(key.encoding, &key.api_version(), kind, page.list.is_custom);
         for item in &page.list.items {
             store.put(&codec, &codec.decode_item(item)?);
         }

@@ -59,6 +59,11 @@ pub(super) struct Permission<'a> {
 }
 
 impl Permission<'_> {
+    /// When its proof expires. `None` if it has no proof, which is less than any time.
+    fn valid_until(&self) -> Option<Instant> {
+        self.proven_at.map(|began| began + PROOF_VALID_FOR)
+    }
+
     /// Counts toward the next proof of both kinds.
     pub(super) fn note_use(&self) {
         for kind in self.kinds {
@@ -119,7 +124,7 @@ impl Rbac {
         let mut best = None::<Permission<'_>>;
         for grant in policy.allowing(&request.user, &asked) {
             let permission = self.permission_of(&grant);
-            if permission.proven_at.map(|it| it + PROOF_VALID_FOR) > Some(now) {
+            if permission.valid_until() > Some(now) {
                 return Some(permission);
             }
             if best.is_none_or(|it| it.proven_at < permission.proven_at) {

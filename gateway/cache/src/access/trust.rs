@@ -63,7 +63,7 @@ impl Trust {
 
     pub(super) fn take_sample(&mut self) -> Option<Arc<AccessRequest>> {
         self.decisions = 0;
-        self.samples = self.samples + 1;
+        self.samples += 1;
         self.sample.take()
     }
 

@@ -2,7 +2,7 @@
 
 use sluice_objects::raw::{self, Encoding};
 
-use super::{Codec, Event, ListMeta};
+use super::{Codec, Event, ListMeta, ResourceType};
 
 /// What the cache would send for one pod.
 #[non_exhaustive]
@@ -18,7 +18,7 @@ pub struct Responses {
 /// Caches the pod of an upstream event and serves it again; `None` if the cache refuses it.
 #[must_use]
 pub fn serve_pod(encoding: Encoding, event: &raw::Event, revision: u64) -> Option<Responses> {
-    let codec = Codec::new(encoding, ("v1", "Pod"), true, ("PodList", false));
+    let codec = Codec::new(encoding, &ResourceType::POD);
     let (Event::Put(pod) | Event::Deleted(pod)) = codec.decode_event(event).ok()? else {
         return None;
     };

@@ -90,6 +90,26 @@ pub(crate) enum Event {
     Bookmark(u64),
 }
 
+/// What discovery and the first page of a list show about a resource's objects.
+pub(crate) struct ResourceType<'a> {
+    pub(crate) api_version: &'a str,
+    pub(crate) kind: &'a str,
+    pub(crate) list_kind: &'a str,
+    pub(crate) is_namespaced: bool,
+    pub(crate) is_custom: bool,
+}
+
+impl ResourceType<'static> {
+    /// For the fuzz target and the tests, which have no apiserver.
+    const POD: Self = ResourceType {
+        api_version: "v1",
+        kind: "Pod",
+        list_kind: "PodList",
+        is_namespaced: true,
+        is_custom: false,
+    };
+}
+
 /// The form of one kind in one encoding.
 #[derive(Debug)]
 pub(crate) struct Codec {
@@ -108,28 +128,33 @@ pub(crate) struct Codec {
 }
 
 impl Codec {
-    pub(crate) fn new(
-        encoding: Encoding,
-        names: (&str, &str),
-        is_namespaced: bool,
-        (list_kind, is_custom): (&str, bool),
-    ) -> Self {
-        let partial = ("meta.k8s.io/v1", "PartialObjectMetadata");
+    pub(crate) fn new(encoding: Encoding, resource: &ResourceType<'_>) -> Self {
+        let ResourceType {
+            api_version,
+            kind,
+            list_kind,
+            is_namespaced,
+            is_custom,
+        } = *resource;
         let metadata = Codec {
             form: Form::Metadata,
             list_kind: "PartialObjectMetadataList".to_owned(),
-            ..Codec::of_kind(encoding, partial, false)
+            ..Codec::of_kind(encoding, "meta.k8s.io/v1", "PartialObjectMetadata", false)
         };
         Codec {
             is_namespaced,
             list_kind: list_kind.to_owned(),
             metadata: (!is_custom).then(|| Arc::new(metadata)),
-            ..Codec::of_kind(encoding, names, is_custom)
+            ..Codec::of_kind(encoding, api_version, kind, is_custom)
         }
     }
 
-    pub(crate) fn of_kind(encoding: Encoding, names: (&str, &str), is_custom: bool) -> Self {
-        let (api_version, kind) = names;
+    pub(crate) fn of_kind(
+        encoding: Encoding,
+        api_version: &str,
+        kind: &str,
+        is_custom: bool,
+    ) -> Self {
         Codec {
             encoding,
             form: Form::Whole,
@@ -279,8 +304,7 @@ impl Codec {
             Encoding::Protobuf => protobuf::expired_status(message),
         };
         let mut out = Vec::new();
-        Codec::of_kind(self.encoding, ("v1", "Status"), false)
-            .write_event(&mut out, "ERROR", &item);
+        Codec::of_kind(self.encoding, "v1", "Status", false).write_event(&mut out, "ERROR", &item);
         out
     }
 

@@ -6,12 +6,7 @@ use sluice_kube::Framer;
 use super::*;
 
 pub(crate) fn pod_codec(encoding: Encoding) -> Arc<Codec> {
-    Arc::new(Codec::new(
-        encoding,
-        ("v1", "Pod"),
-        true,
-        ("PodList", false),
-    ))
+    Arc::new(Codec::new(encoding, &ResourceType::POD))
 }
 
 fn field(number: u8, value: &[u8]) -> Vec<u8> {

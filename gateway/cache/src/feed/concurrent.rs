@@ -122,15 +122,22 @@ impl ConcurrentReads {
     }
 }
 
+impl CountedRead {
+    /// Stops counting the read. A second call has no effect.
+    fn leave(&self) {
+        self.concurrent.0.lock().remove(self.id);
+    }
+}
+
 impl BodyObserver for CountedRead {
     fn ended(&mut self, _whole: bool) {
-        self.concurrent.0.lock().remove(self.id);
+        self.leave();
     }
 }
 
 impl Drop for CountedRead {
     fn drop(&mut self) {
-        self.concurrent.0.lock().remove(self.id);
+        self.leave();
     }
 }
 

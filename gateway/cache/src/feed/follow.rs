@@ -29,7 +29,8 @@ const NEVER_BATCHED: [&str; 3] = ["configmaps", "secrets", "services"];
 /// and notifies `resumed` of each watch that follows one that ended early.
 pub(super) async fn follow(
     feed: &Feed,
-    (contents, listed_at): (&Contents, Arc<str>),
+    contents: &Contents,
+    listed_at: Arc<str>,
     barrier: &Barrier,
     resumed: &Notify,
 ) -> Stop {

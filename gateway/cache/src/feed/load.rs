@@ -12,7 +12,7 @@ use super::{Feed, Stop, WATCH_SECONDS};
 use crate::aggregation::is_built_in;
 use crate::budget::{Budget, Use};
 use crate::cache::PagePermit;
-use crate::codec::{Codec, Event, List};
+use crate::codec::{Codec, Event, List, ResourceType};
 use crate::contents::{Contents, Store};
 
 /// After an outage, each page of pods queues behind the reviews that the last one will end.
@@ -67,9 +67,14 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
     }
     let permit = feed.reserve_page().await;
     let first = pages.next(&permit).await?.ok_or(SourceError::NotFound)?;
-    let names = (&*feed.key.api_version(), &*found.kind);
-    let list = (&*first.kind, first.is_custom);
-    let codec = Arc::new(Codec::new(feed.key.encoding, names, found.namespaced, list));
+    let resource = ResourceType {
+        api_version: &feed.key.api_version(),
+        kind: &found.kind,
+        list_kind: &first.kind,
+        is_namespaced: found.namespaced,
+        is_custom: first.is_custom,
+    };
+    let codec = Arc::new(Codec::new(feed.key.encoding, &resource));
     let revision = first.revision;
     let has_more = !first.continue_token.is_empty();
 
@@ -82,7 +87,7 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
         std::future::pending().await
     };
     let store = tokio::select! {
-        store = fill(feed, &codec, (first, permit), &mut pages) => store?,
+        store = fill(feed, &codec, first, permit, &mut pages) => store?,
         never = collecting => never,
     };
     let contents = Contents::new(
@@ -128,7 +133,8 @@ async fn read_definition(source: Source<'_>) -> Result<Option<Definition>, Sourc
 async fn fill<'a>(
     feed: &'a Feed,
     codec: &Arc<Codec>,
-    (mut page, mut permit): (List, PagePermit<'a>),
+    mut page: List,
+    mut permit: PagePermit<'a>,
     pages: &mut Pages<'_>,
 ) -> Result<Store, Stop> {
     let shared = &feed.shared;

@@ -481,19 +481,24 @@ impl Feed {
 
     /// Publishes contents and keeps them current.
     async fn serve(&self, loaded: Loaded) -> Stop {
-        let contents = loaded.contents;
+        let Loaded {
+            contents,
+            endpoint,
+            version,
+            definition,
+        } = loaded;
         let barrier = Arc::new(Barrier::new(Arc::clone(&self.shared)));
         let data = (Arc::clone(&contents), Arc::clone(&barrier));
         self.backfill.reset();
         self.link.send_modify(|link| link.data = Some(data));
         let resumed = Notify::new();
         let stop = tokio::select! {
-            stop = follow::follow(self, (&contents, loaded.endpoint), &barrier, &resumed) => stop,
+            stop = follow::follow(self, &contents, endpoint, &barrier, &resumed) => stop,
             stop = self.maintain(&contents) => stop,
             why = barrier.run(self, &contents) => Stop::Mismatch(why),
-            () = barrier.definition.until_changed(self, loaded.definition) => Stop::Redefined,
+            () = barrier.definition.until_changed(self, definition) => Stop::Redefined,
             stop = verify::verify_periodically(self, &contents) => stop,
-            stop = verify::verify_after_resuming(self, &contents, loaded.version, &resumed) => stop,
+            stop = verify::verify_after_resuming(self, &contents, version, &resumed) => stop,
             never = backfill::run(self, &contents) => match never {},
         };
         self.note_size(contents.sizes().held_bytes, 0, 0);

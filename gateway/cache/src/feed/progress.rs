@@ -17,6 +17,14 @@ pub(super) struct LoadProgress {
     last_page: Option<Instant>,
 }
 
+impl LoadProgress {
+    /// When the list stops counting as making progress, unless another page arrives.
+    fn deadline(self) -> Instant {
+        let next_page_due = self.last_page.unwrap_or(self.began) + PAGE_TIMEOUT;
+        next_page_due.min(self.began + LOAD_AWAITED_MAX)
+    }
+}
+
 impl Feed {
     pub(super) fn note_list(&self) {
         self.load_progress.lock().get_or_insert(LoadProgress {
@@ -38,8 +46,7 @@ impl Feed {
         let is_listing = link.data.is_none()
             && matches!(link.phase, Phase::Loading | Phase::Reconnecting)
             && (progress.last_page.is_some() || !link.keeps_failing);
-        let next_page_due = progress.last_page.unwrap_or(progress.began) + PAGE_TIMEOUT;
-        let deadline = next_page_due.min(progress.began + LOAD_AWAITED_MAX);
+        let deadline = progress.deadline();
         (deadline > since && (is_listing || progress.last_page > Some(since))).then_some(deadline)
     }
 }
