@@ -137,9 +137,9 @@ fn a_watcher_that_is_overtaken_inside_a_transaction_knows_it() {
 fn stall(rig: &Rig, responses: &Responses, deadline: Option<Instant>) -> Arc<Unsent> {
     let all = rig.selector(ALL);
     let snapshot = rig.contents.snapshot(&all, "", None).unwrap();
-    let at = (&rig.contents, snapshot.position);
+    let position = snapshot.position;
     let items = snapshot.select(&rig.contents.codec, all, None).items;
-    responses.add(at, items, deadline, false)
+    responses.add(&rig.contents, position, items, deadline, false)
 }
 
 fn is_open(unsent: &Arc<Unsent>) -> bool {

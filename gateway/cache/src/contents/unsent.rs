@@ -67,7 +67,8 @@ impl Responses {
     /// A response that fits in one frame needs no tracking.
     pub(crate) fn add(
         &self,
-        (contents, position): (&Arc<Contents>, u64),
+        contents: &Arc<Contents>,
+        position: u64,
         items: Items,
         deadline: Option<Instant>,
         is_one_frame: bool,

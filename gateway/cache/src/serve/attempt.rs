@@ -11,6 +11,7 @@ use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use tokio::time::{timeout, timeout_at};
 
+use super::Outcome;
 use super::plan::{self, FeedState, Plan, PlanInput, Proof, Resume, Serving};
 use super::wait::Wait;
 use crate::access::AccessRequest;
@@ -39,8 +40,25 @@ pub(super) const RECONNECT_WAIT: Duration = Duration::from_secs(10);
 /// How long a watch in a burst waits for the events that it has missed. They take a second or two.
 const HISTORY_WAIT: Duration = Duration::from_secs(5);
 
-/// A response, and whether it is stale.
-pub(super) type Served = (Response<Body>, bool);
+/// A response from the cache.
+pub(super) struct Served {
+    response: Response<Body>,
+    /// No apiserver is reachable, and `staleFor` allows the response.
+    is_stale: bool,
+}
+
+impl Served {
+    fn fresh(response: Response<Body>) -> Self {
+        Served {
+            response,
+            is_stale: false,
+        }
+    }
+
+    pub(super) fn into_outcome(self) -> Outcome {
+        Outcome::Served(self.response, self.is_stale)
+    }
+}
 
 enum Unserved {
     Miss(Miss),
@@ -166,7 +184,7 @@ impl Attempt<'_> {
             self.respond(feed, &contents, selector).await.ok()
         };
         let response = self.in_time(timeout(NARROW_WAIT, serving)).await;
-        Some((response?.ok()??, false))
+        Some(Served::fresh(response?.ok()??))
     }
 
     pub(super) async fn serve(&self, feed: &Arc<Feed>) -> Result<Served, Miss> {
@@ -174,9 +192,9 @@ impl Attempt<'_> {
         // With a metastore they do, since it serves them once a check has confirmed it.
         let has_metastore = || self.cache.shared.settings.load().metastore_prefix.is_some();
         if self.wait == Wait::Never && !self.is_narrow && !has_metastore() {
-            feed.usage.note_request(clock::now())
+            feed.usage.note_request(clock::now());
         } else {
-            feed.usage.note_read(clock::now())
+            feed.usage.note_read(clock::now());
         }
         let has_moved = || !feed.is_ready() || feed.was_connected_since(self.context.received);
         match self.serve_once(feed).await {
@@ -263,9 +281,9 @@ impl Attempt<'_> {
                 }
             }
             Serving::AfterBackfill => {
-                if Box::pin(self.authorize_and_fill_back(feed, contents)).await? == History::Expired
-                {
-                    return Ok((self.respond_expired(contents), false));
+                let history = Box::pin(self.authorize_and_fill_back(feed, contents)).await?;
+                if history == History::Expired {
+                    return Ok(Served::fresh(self.respond_expired(contents)));
                 }
             }
         }
@@ -274,7 +292,7 @@ impl Attempt<'_> {
             response => response?,
         };
         if serving != Serving::Stale {
-            return Ok((response, false));
+            return Ok(Served::fresh(response));
         }
         let seconds = clock::since(link.since).as_secs();
         let warning = format!(
@@ -282,7 +300,10 @@ impl Attempt<'_> {
         );
         let warning = HeaderValue::try_from(warning).expect("the text is ASCII");
         response.headers_mut().append(WARNING, warning);
-        Ok((response, true))
+        Ok(Served {
+            response,
+            is_stale: true,
+        })
     }
 
     /// With [`History::Expired`] the watch may be unreviewed, and must get nothing but the 410.

@@ -25,6 +25,12 @@ use crate::status::Miss;
 /// clients that do not read could block all others.
 const PERMIT_HELD_MAX: Duration = Duration::from_secs(5);
 
+/// A feed to start once an apiserver has responded, which also shows the encoding.
+pub(super) struct MissingFeed {
+    pub(super) cache: Arc<Cache>,
+    pub(super) key: FeedKey,
+}
+
 /// A read that the caller must forward, and whose response it passes to [`Forwarding::finish`].
 pub struct Forwarding {
     pub(super) miss: Miss,
@@ -36,7 +42,7 @@ pub struct Forwarding {
     pub(super) missed: Option<Arc<Feed>>,
     pub(super) is_watch: bool,
     /// The feed that is missing.
-    pub(super) start: Option<(Arc<Cache>, FeedKey)>,
+    pub(super) start: Option<MissingFeed>,
     pub(super) relay: Option<Box<Relay>>,
     pub(super) meter: Option<Box<Meter>>,
     pub(super) preferred: Option<PreferredEndpoint>,
@@ -82,8 +88,9 @@ impl Forwarding {
         // do not exist or that it may not read. Custom resources fall back to JSON.
         let encoding = response.headers().get(CONTENT_TYPE).and_then(Encoding::of);
         let start = self.start.zip(encoding);
-        let started = start
-            .and_then(|((cache, key), encoding)| cache.start_feed(FeedKey { encoding, ..key }));
+        let started = start.and_then(|(MissingFeed { cache, key }, encoding)| {
+            cache.start_feed(FeedKey { encoding, ..key })
+        });
         if let Some(feed) = started.or(self.missed) {
             feed.usage.note_use(self.is_watch);
         }

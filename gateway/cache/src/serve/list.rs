@@ -20,6 +20,15 @@ use crate::selector::Selector;
 /// As in the apiserver, smaller responses are not compressed.
 const GZIP_BYTES_MIN: usize = 128 * 1024;
 
+/// How much of a snapshot a list sends, and how.
+pub(super) struct ListOptions {
+    /// The most items of the page.
+    pub(super) limit: Option<u64>,
+    pub(super) accepts_gzip: bool,
+    /// The end of the client's timeout. Unsent items are dropped soon after it.
+    pub(super) deadline: Option<Instant>,
+}
+
 pub(super) struct ListBody {
     contents: Arc<Contents>,
     codec: Arc<Codec>,
@@ -35,13 +44,17 @@ pub(super) struct ListBody {
 
 impl ListBody {
     pub(super) async fn new(
-        (responses, contents): (&Responses, &Arc<Contents>),
+        responses: &Responses,
+        contents: &Arc<Contents>,
         snapshot: Snapshot,
         selector: &Arc<Selector>,
-        limit: Option<u64>,
-        accepts_gzip: bool,
-        deadline: Option<Instant>,
+        options: ListOptions,
     ) -> Self {
+        let ListOptions {
+            limit,
+            accepts_gzip,
+            deadline,
+        } = options;
         let revision = snapshot.revision;
         let position = snapshot.position;
         let codec = contents.codec_for(selector);
@@ -64,7 +77,7 @@ impl ListBody {
             contents: Arc::clone(contents),
             codec: Arc::clone(codec),
             head: Some(head),
-            items: Some(responses.add((contents, position), page.items, deadline, is_one_frame)),
+            items: Some(responses.add(contents, position, page.items, deadline, is_one_frame)),
             tail: Some(tail),
             total_bytes,
             sent_bytes: 0,

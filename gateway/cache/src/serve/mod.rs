@@ -41,6 +41,7 @@ use crate::selector::is_narrow;
 use crate::status::{Miss, ReadResult};
 use attempt::Attempt;
 use automatic::Meter;
+use forward::MissingFeed;
 use queue::CapacityOnly;
 use wait::{Wait, count_until_sent};
 
@@ -202,7 +203,7 @@ impl Cache {
         };
         let is_fair = matches!(outcome, Outcome::Forward(_)) && admission.has_fair_queue();
         let attempt = attempt.ok().map(|attempt| attempt.for_queue(is_fair));
-        self.queue((context, info), attempt.as_ref(), admission, &mut outcome)
+        self.queue(context, info, attempt.as_ref(), admission, &mut outcome)
             .await;
         let mut is_caller_known = true;
         if let Outcome::Served(_, is_stale) = outcome
@@ -210,7 +211,7 @@ impl Cache {
         {
             is_caller_known = false;
             outcome = Outcome::Forward(Forwarding::new(Miss::Unreviewed, info.is_watch()));
-            self.queue((context, info), None, admission, &mut outcome)
+            self.queue(context, info, None, admission, &mut outcome)
                 .await;
         }
         if let (Outcome::Forward(forwarding), Some(attempt)) = (&mut outcome, &attempt)
@@ -227,13 +228,22 @@ impl Cache {
         if let (Outcome::Forward(forwarding), Some(attempt)) = (&mut outcome, &attempt)
             && attempt.could_be_served()
         {
-            if self.is_named(group, info.resource()) {
-                forwarding.start = Some((Arc::clone(self), attempt.feed_key()));
-            } else {
-                forwarding.miss = Miss::Uncached;
-            }
+            self.note_missing_feed(attempt, forwarding);
         }
         outcome
+    }
+
+    /// For a read that has no feed. If the policy names its resource, a successful response starts
+    /// one. Any other resource must first have enough demand, which the meter counts.
+    fn note_missing_feed(self: &Arc<Self>, attempt: &Attempt<'_>, forwarding: &mut Forwarding) {
+        if self.is_named(attempt.info.group(), attempt.info.resource()) {
+            forwarding.start = Some(MissingFeed {
+                cache: Arc::clone(self),
+                key: attempt.feed_key(),
+            });
+        } else {
+            forwarding.miss = Miss::Uncached;
+        }
     }
 
     /// Forwards a read whose caller is unknown, or whose API is not known to be local. A watch can
@@ -261,7 +271,7 @@ impl Cache {
         }
         let mut outcome = Outcome::Forward(forwarding);
         if is_local {
-            self.queue((context, info), None, admission, &mut outcome)
+            self.queue(context, info, None, admission, &mut outcome)
                 .await;
         }
         outcome
@@ -298,7 +308,7 @@ impl Cache {
 
 async fn serve(attempt: &Attempt<'_>, feed: &Arc<Feed>) -> Outcome {
     match attempt.serve(feed).await {
-        Ok((response, is_stale)) => Outcome::Served(response, is_stale),
+        Ok(served) => served.into_outcome(),
         Err(miss) if let Some(refusal) = attempt.refusal_after_hold(feed, miss) => {
             Outcome::Rejected(refusal)
         }

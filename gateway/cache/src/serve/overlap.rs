@@ -9,9 +9,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::feed::BURST_SIZE;
 
-/// The size and signal of each group. A group ends with its last request, which bounds the map.
+/// The groups, by a hash of what their lists have in common. A group ends with its last request,
+/// which bounds the map.
 #[derive(Default)]
-pub(crate) struct OverlappingLists(Mutex<HashMap<u64, (usize, CancellationToken)>>);
+pub(crate) struct OverlappingLists(Mutex<HashMap<u64, Group>>);
+
+/// The lists in progress that have something in common.
+#[derive(Default)]
+struct Group {
+    size: usize,
+    /// See [`Member::found_small`].
+    found_small: CancellationToken,
+}
 
 /// One list, until it is dropped.
 pub(super) struct Member {
@@ -27,7 +36,7 @@ impl OverlappingLists {
     pub(super) fn join(self: &Arc<Self>, group: impl Hash) -> Member {
         let mut groups = self.0.lock();
         let group = groups.hasher().hash_one(group);
-        let (size, found_small) = groups.entry(group).or_default();
+        let Group { size, found_small } = groups.entry(group).or_default();
         *size += 1;
         Member {
             lists: Arc::clone(self),
@@ -42,7 +51,7 @@ impl Drop for Member {
     fn drop(&mut self) {
         let mut groups = self.lists.0.lock();
         match groups.get_mut(&self.group) {
-            Some((size, _)) if *size > 1 => *size -= 1,
+            Some(Group { size, .. }) if *size > 1 => *size -= 1,
             _ => drop(groups.remove(&self.group)),
         }
     }

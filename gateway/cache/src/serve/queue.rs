@@ -80,7 +80,8 @@ impl Cache {
     /// Holds back a list that is to be forwarded, and changes its outcome if it is served or rejected.
     pub(super) async fn queue(
         &self,
-        (context, info): (&RequestContext, &RequestInfo),
+        context: &RequestContext,
+        info: &RequestInfo,
         attempt: Option<&Attempt<'_>>,
         admission: &mut impl Admission,
         outcome: &mut Outcome,
@@ -92,10 +93,9 @@ impl Cache {
         if admission.has_fair_queue() {
             let is_list = info.list_shape().is_some() || starts_with_all_objects(info);
             if let Some(attempt) = attempt.filter(|_| is_transient(miss) && is_list)
-                && let Some((response, is_stale)) =
-                    Box::pin(serve_while_queued(attempt, miss, admission)).await
+                && let Some(served) = Box::pin(serve_while_queued(attempt, miss, admission)).await
             {
-                *outcome = Outcome::Served(response, is_stale);
+                *outcome = served.into_outcome();
             }
             return;
         }
@@ -109,9 +109,7 @@ impl Cache {
             }
             let deadline = queue_deadline(context, info);
             match Box::pin(self.wait_for_permit(attempt, miss, deadline)).await {
-                Queued::Served((response, is_stale)) => {
-                    *outcome = Outcome::Served(response, is_stale)
-                }
+                Queued::Served(served) => *outcome = served.into_outcome(),
                 Queued::Permitted(permit) => {
                     forwarding.permit = Some(permit);
                     forwarding.lacks_end_marker = lacks_end_marker(info);
@@ -134,14 +132,13 @@ impl Cache {
             let contents = feed.and_then(|it| it.contents());
             contents.is_some_and(|it| it.sizes().raw_bytes < SMALL_RESOURCE_BYTES)
         };
-        (if info.is_watch() {
+        let is_unpaged = if info.is_watch() {
             is_streaming
         } else {
             info.is_list() && !is_page
-        }) && !is_narrow(info.field_selector())
-            && ![Encoding::Json, Encoding::Protobuf]
-                .into_iter()
-                .any(is_small)
+        };
+        let encodings = [Encoding::Json, Encoding::Protobuf];
+        is_unpaged && !is_narrow(info.field_selector()) && !encodings.into_iter().any(is_small)
     }
 
     /// Waits for a permit. If the cause of the miss goes away first, the cache serves it after all.

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use super::attempt::Attempt;
 use super::one_name;
 use super::reauthorize::ends_on_resumption;
-use super::watch::WatchBody;
+use super::watch::{WatchBody, WatchRequest};
 use crate::access::AccessRequest;
 use crate::aggregation::Origin;
 use crate::cache::Cache;
@@ -315,13 +315,14 @@ impl Follower {
         let selector = Selector::new(&contents.codec, namespace, labels, fields)?;
         let selector = Arc::new(selector.in_form(&contents.codec, relay.form)?);
         let revision = continuation(&feed, &contents, &selector, seen, self.began)?;
-        let (mut body, _) = WatchBody::open(
-            (&feed, &contents),
-            &selector,
-            (relay.options, WatchStart::Above(revision)),
-            (&relay.context, relay.access_request.as_ref()),
-            self.began,
-        )?;
+        let request = WatchRequest {
+            selector: &selector,
+            options: relay.options,
+            start: WatchStart::Above(revision),
+            context: &relay.context,
+            access_request: relay.access_request.as_ref(),
+        };
+        let (mut body, _) = WatchBody::open(&feed, &contents, request, self.began)?;
         if let Progress::At(last) = self.progress {
             body.note_sent(last);
         }

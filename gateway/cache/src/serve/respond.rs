@@ -10,12 +10,12 @@ use sluice_core::status::ORIGIN_HEADER;
 use sluice_proxy::gzip::CompressWatch;
 
 use super::attempt::Attempt;
-use super::list::ListBody;
-use super::watch::{EXPIRED, REBUILT, WatchBody};
+use super::list::{ListBody, ListOptions};
+use super::watch::{EXPIRED, REBUILT, WatchBody, WatchRequest};
 use crate::contents::{Contents, WatchStart};
 use crate::feed::{Feed, History};
 use crate::object;
-use crate::read::{Operation, Version, WatchOptions};
+use crate::read::{Operation, Paging, Version, WatchOptions};
 use crate::selector::Selector;
 use crate::status::Miss;
 
@@ -27,57 +27,70 @@ impl Attempt<'_> {
         selector: Selector,
     ) -> Result<Response<Body>, Miss> {
         let codec = contents.codec_for(&selector);
-        let mut is_compressed = false;
-        let body = match &self.read.operation {
+        match &self.read.operation {
             Operation::Get => {
-                let object = contents.get(&object::key(self.read.namespace, self.info.name()));
-                Body::from(codec.whole_object(&*object.ok_or(Miss::NotFound)?))
+                let key = object::key(self.read.namespace, self.info.name());
+                let object = contents.get(&key).ok_or(Miss::NotFound)?;
+                let body = Body::from(codec.whole_object(&object));
+                Ok(self.with_headers(contents, body, false))
             }
-            Operation::List(paging) => {
-                let exact = match self.read.version {
-                    Version::Exact(revision) => Some(revision),
-                    _ => None,
-                };
-                let snapshot = contents
-                    .snapshot(&selector, &paging.start, exact)
-                    .ok_or(Miss::History)?;
-                let selector = Arc::new(selector);
-                let gzip = self.read.accepts_gzip;
-                let body = Box::pin(ListBody::new(
-                    (&self.cache.shared.responses, contents),
-                    snapshot,
-                    &selector,
-                    paging.limit,
-                    gzip,
-                    self.timeout.map(|it| self.context.received + it),
-                ))
-                .await;
-                is_compressed = body.is_compressed();
-                Body::boxed(body)
-            }
+            Operation::List(paging) => self.respond_to_list(contents, selector, paging).await,
             Operation::Watch(options) => match watch_start(feed, contents, &selector, options) {
                 Ok(start) => {
-                    is_compressed = self.read.accepts_gzip
-                        && options.sends_initial_events
-                        && options.sends_bookmarks
-                        && contents.compresses.load(Ordering::Relaxed);
-                    let selector = Arc::new(selector);
-                    let body = Box::pin(WatchBody::new(
-                        (feed, contents),
-                        &selector,
-                        (*options, start),
-                        (
-                            self.context,
-                            (!self.is_revocable).then_some(&self.access_request),
-                        ),
-                        is_compressed,
-                    ));
-                    Body::boxed(body.await.ok_or(Miss::History)?)
+                    let request = WatchRequest {
+                        selector: &Arc::new(selector),
+                        options: *options,
+                        start,
+                        context: self.context,
+                        access_request: (!self.is_revocable).then_some(&self.access_request),
+                    };
+                    let is_compressed = self.compresses_watch(contents, options);
+                    let body = Box::pin(WatchBody::new(feed, contents, request, is_compressed));
+                    let body = Body::boxed(body.await.ok_or(Miss::History)?);
+                    Ok(self.with_headers(contents, body, is_compressed))
                 }
-                Err(why) => Body::from(codec.expired_event(why)),
+                Err(message) => {
+                    let body = Body::from(codec.expired_event(message));
+                    Ok(self.with_headers(contents, body, false))
+                }
             },
+        }
+    }
+
+    async fn respond_to_list(
+        &self,
+        contents: &Arc<Contents>,
+        selector: Selector,
+        paging: &Paging,
+    ) -> Result<Response<Body>, Miss> {
+        let exact = match self.read.version {
+            Version::Exact(revision) => Some(revision),
+            _ => None,
         };
-        Ok(self.with_headers(contents, body, is_compressed))
+        let snapshot = contents
+            .snapshot(&selector, &paging.start, exact)
+            .ok_or(Miss::History)?;
+        let selector = Arc::new(selector);
+        let options = ListOptions {
+            limit: paging.limit,
+            accepts_gzip: self.read.accepts_gzip,
+            deadline: self.timeout.map(|timeout| self.context.received + timeout),
+        };
+        let responses = &self.cache.shared.responses;
+        let body = Box::pin(ListBody::new(
+            responses, contents, snapshot, &selector, options,
+        ))
+        .await;
+        let is_compressed = body.is_compressed();
+        Ok(self.with_headers(contents, Body::boxed(body), is_compressed))
+    }
+
+    /// Only a streaming list is compressed, and only if the feed's apiserver would compress it too.
+    fn compresses_watch(&self, contents: &Contents, options: &WatchOptions) -> bool {
+        self.read.accepts_gzip
+            && options.sends_initial_events
+            && options.sends_bookmarks
+            && contents.compresses.load(Ordering::Relaxed)
     }
 
     /// A watch's 410, which contains no objects.

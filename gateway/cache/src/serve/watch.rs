@@ -40,10 +40,18 @@ pub(super) const EXPIRED: &str = "too old resource version: no apiserver has the
 const INTERRUPTED: &str = "the gateway's watch cache stopped within a transaction; list again";
 const TOO_SLOW: &str = "the watch was read too slowly; list again";
 
-/// Who watches, and the request for authorizing that again.
-type Caller<'a> = (&'a RequestContext, Option<&'a Arc<AccessRequest>>);
-
 type Polled = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
+
+/// What a client watches, from where, and who the client is.
+#[derive(Clone, Copy)]
+pub(super) struct WatchRequest<'a> {
+    pub(super) selector: &'a Arc<Selector>,
+    pub(super) options: WatchOptions,
+    pub(super) start: WatchStart,
+    pub(super) context: &'a RequestContext,
+    /// For authorizing the watch again. `None` if only a new request can show who the caller is.
+    pub(super) access_request: Option<&'a Arc<AccessRequest>>,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -88,24 +96,21 @@ pub(super) struct WatchBody {
 impl WatchBody {
     /// `None` if the ring no longer has the events that the watch starts with.
     pub(super) async fn new(
-        (feed, contents): (&Arc<Feed>, &Arc<Contents>),
-        selector: &Arc<Selector>,
-        (options, start): (WatchOptions, WatchStart),
-        caller: Caller<'_>,
+        feed: &Arc<Feed>,
+        contents: &Arc<Contents>,
+        request: WatchRequest<'_>,
         is_compressed: bool,
     ) -> Option<Self> {
-        let began = Instant::now();
-        let (mut body, snapshot) =
-            Self::open((feed, contents), selector, (options, start), caller, began)?;
+        let (mut body, snapshot) = Self::open(feed, contents, request, Instant::now())?;
         if let Some(snapshot) = snapshot {
-            let bookmark = options.sends_bookmarks.then_some(snapshot.revision);
-            let at = (contents, snapshot.position);
-            let page = snapshot
-                .page(contents.codec_for(selector), selector, None)
-                .await;
+            let bookmark = request.options.sends_bookmarks.then_some(snapshot.revision);
+            let position = snapshot.position;
+            let codec = contents.codec_for(request.selector);
+            let page = snapshot.page(codec, request.selector, None).await;
             let responses = &feed.shared.responses;
             let deadline = Some(body.deadline.into_std());
-            let items = responses.add(at, page.items, deadline, page.bytes <= FRAME_BYTES / 4);
+            let is_one_frame = page.bytes <= FRAME_BYTES / 4;
+            let items = responses.add(contents, position, page.items, deadline, is_one_frame);
             body.initial = Some(Box::new(Initial {
                 items,
                 bookmark,
@@ -117,12 +122,18 @@ impl WatchBody {
 
     /// A watch without its initial events. It was authorized at `began`, and its timeout counts from then.
     pub(super) fn open(
-        (feed, contents): (&Arc<Feed>, &Arc<Contents>),
-        selector: &Arc<Selector>,
-        (options, start): (WatchOptions, WatchStart),
-        (context, access_request): Caller<'_>,
+        feed: &Arc<Feed>,
+        contents: &Arc<Contents>,
+        request: WatchRequest<'_>,
         began: Instant,
     ) -> Option<(Self, Option<Snapshot>)> {
+        let WatchRequest {
+            selector,
+            options,
+            start,
+            context,
+            access_request,
+        } = request;
         let (watcher, snapshot) = contents.watch(Arc::clone(selector), start)?;
         watcher.set_client(client_id(&context.user.name));
         watcher.set_connection(Arc::as_ptr(&context.connection).addr());

@@ -143,7 +143,8 @@ impl Observation {
             self.expected = Expected::of(&attempt, feed).map(Box::new);
         }
         let link = feed.link.borrow().clone();
-        match attempt.plan(feed, &link, false).0 {
+        let (plan, _) = attempt.plan(feed, &link, false);
+        match plan {
             Plan::Serve(_) => Ok(()),
             Plan::ServeIfQuiet => sampler.is_quiet(feed).then_some(()).ok_or(Miss::Small),
             Plan::WaitForFeed => Err(Miss::Lagging),

@@ -24,7 +24,7 @@ use crate::object::{self, parse_revision};
 use crate::read::Operation;
 use crate::selector::Selector;
 use crate::serve::attempt::Attempt;
-use crate::serve::list::ListBody;
+use crate::serve::list::{ListBody, ListOptions};
 
 /// The events of one transaction share a version, and all of them arrive within this time.
 const RECHECK_AFTER: Duration = Duration::from_millis(500);
@@ -166,8 +166,13 @@ impl Expected {
         let contents = &self.contents;
         let selector = &self.selector;
         let snapshot = contents.snapshot(selector, start, Some(theirs.revision))?;
-        let source = (&self.feed.shared.responses, contents);
-        let body = ListBody::new(source, snapshot, selector, Some(limit), false, None);
+        let options = ListOptions {
+            limit: Some(limit),
+            accepts_gzip: false,
+            deadline: None,
+        };
+        let responses = &self.feed.shared.responses;
+        let body = ListBody::new(responses, contents, snapshot, selector, options);
         let body = Body::boxed(Box::pin(body).await);
         let body = body.collect_up_to(2 * BYTES_MAX).await.ok()?;
         Some(read_list(self.encoding(), body).await?.items)
