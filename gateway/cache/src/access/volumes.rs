@@ -15,7 +15,7 @@ use super::rbac::PROOF_VALID_FOR;
 use super::{AccessRequest, node_name, references};
 use crate::cache::Cache;
 use crate::codec::Encoding;
-use crate::feed::{Feed, Phase};
+use crate::feed::{Feed, FeedData, Phase};
 use crate::object::Object;
 
 /// From the start of a proof that has failed to the next one.
@@ -64,7 +64,7 @@ impl NodeVolumes {
         }
         let node = node_name(&request.user)?;
         let feed = self.pods()?;
-        let (contents, barrier) = feed.link.borrow().data.clone()?;
+        let FeedData { contents, barrier } = feed.data()?;
         // Read first: a proof that ends after the lookup could include the pod's deletion.
         let proven_at = barrier.proven_at();
         let (candidates, revision) = contents.candidates_on_node(action.namespace, node)?;
@@ -105,8 +105,7 @@ impl NodeVolumes {
                 self.proof_wanted.notified().await;
             }
             let began = clock::now();
-            let Some((contents, barrier)) =
-                self.pods().and_then(|feed| feed.link.borrow().data.clone())
+            let Some(FeedData { contents, barrier }) = self.pods().and_then(|feed| feed.data())
             else {
                 sleep_until(clock::next_second().into()).await;
                 continue;

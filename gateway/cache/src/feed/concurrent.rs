@@ -33,19 +33,32 @@ struct CallerReads {
     by_source: HashMap<IpAddr, usize>,
 }
 
+/// A consistent read that is in progress.
+struct Arrival {
+    at: Instant,
+    caller: Arc<UserInfo>,
+    source: IpAddr,
+}
+
+/// The last time that a caller started a watch.
+struct WaveMember {
+    at: Instant,
+    caller: Arc<UserInfo>,
+}
+
 #[derive(Default)]
 struct State {
     next_id: u64,
-    /// When each read in progress arrived, and whose it is. Older ones have lower ids.
-    arrivals: BTreeMap<u64, (Instant, Arc<UserInfo>, IpAddr)>,
+    /// The reads in progress, by id. Older ones have lower ids.
+    arrivals: BTreeMap<u64, Arrival>,
     callers: HashMap<Arc<UserInfo>, CallerReads>,
     /// The last [`WAVE_SIZE`] callers that started a watch, newest first.
-    wave: VecDeque<(Instant, Arc<UserInfo>)>,
+    wave: VecDeque<WaveMember>,
 }
 
 impl State {
     fn remove(&mut self, id: u64) {
-        if let Some((_, caller, source)) = self.arrivals.remove(&id)
+        if let Some(Arrival { caller, source, .. }) = self.arrivals.remove(&id)
             && let Some(reads) = self.callers.get_mut(&caller)
             && let Some(of_source) = reads.by_source.get_mut(&source)
         {
@@ -79,9 +92,12 @@ impl ConcurrentReads {
     ) -> CountedRead {
         let state = &mut *self.0.lock();
         state.next_id += 1;
-        state
-            .arrivals
-            .insert(state.next_id, (now, Arc::clone(caller), source));
+        let arrival = Arrival {
+            at: now,
+            caller: Arc::clone(caller),
+            source,
+        };
+        state.arrivals.insert(state.next_id, arrival);
         let reads = state.callers.entry(Arc::clone(caller)).or_default();
         reads.all += 1;
         *reads.by_source.entry(source).or_default() += 1;
@@ -96,8 +112,11 @@ impl ConcurrentReads {
     /// An apiserver starts a small watch so quickly that even a large wave has few in progress.
     pub(crate) fn join_wave(&self, caller: &Arc<UserInfo>, now: Instant) -> bool {
         let wave = &mut self.0.lock().wave;
-        wave.retain(|(at, it)| now <= *at + WAVE_WITHIN && it != caller);
-        wave.push_front((now, Arc::clone(caller)));
+        wave.retain(|member| now <= member.at + WAVE_WITHIN && member.caller != *caller);
+        wave.push_front(WaveMember {
+            at: now,
+            caller: Arc::clone(caller),
+        });
         wave.truncate(WAVE_SIZE);
         wave.len() == WAVE_SIZE
     }
@@ -105,8 +124,8 @@ impl ConcurrentReads {
     /// The caller's own reads, and one for each other caller, so that no client makes others wait.
     pub(crate) fn size(&self, caller: &UserInfo, now: Instant) -> usize {
         let state = &mut *self.0.lock();
-        while let Some((&oldest, (arrived, ..))) = state.arrivals.first_key_value()
-            && now > *arrived + COUNTED_FOR
+        while let Some((&oldest, arrival)) = state.arrivals.first_key_value()
+            && now > arrival.at + COUNTED_FOR
         {
             state.remove(oldest);
         }

@@ -10,7 +10,7 @@ use sluice_core::runtime::clock;
 use sluice_proxy::forward::PreferredEndpoint;
 use tokio::time::sleep;
 
-use super::{Feed, FeedKey, Phase};
+use super::{Connection, Feed, FeedKey, Phase};
 use crate::cache::Cache;
 
 /// A feed that the group's apiserver has turned away tries it again after this long. The group
@@ -122,7 +122,13 @@ impl Feed {
         volumes.any(|feed| {
             let link = feed.link.borrow();
             match (link.phase, &link.connection) {
-                (Phase::Ready, Some((own, since))) => {
+                (
+                    Phase::Ready,
+                    Some(Connection {
+                        endpoint: own,
+                        since,
+                    }),
+                ) => {
                     let has_moved = own == endpoint || chosen.as_ref() == Some(own);
                     !has_moved || clock::since(*since) < REPLAY_TIME
                 }

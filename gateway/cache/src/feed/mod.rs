@@ -117,6 +117,21 @@ pub(crate) enum Phase {
     Unavailable,
 }
 
+/// What a feed has from one list until the next.
+#[derive(Clone)]
+pub(crate) struct FeedData {
+    pub(crate) contents: Arc<Contents>,
+    /// Proves that these contents are current.
+    pub(crate) barrier: Arc<Barrier>,
+}
+
+/// The apiserver of an upstream watch, and when that watch began.
+#[derive(Clone, PartialEq, Eq)]
+struct Connection {
+    endpoint: Arc<str>,
+    since: Instant,
+}
+
 /// A feed's state, as requests see it.
 #[derive(Clone)]
 pub(crate) struct Link {
@@ -129,9 +144,9 @@ pub(crate) struct Link {
     pub(crate) reconnecting_since: Instant,
     /// Several lists in a row have failed although an apiserver is ready.
     keeps_failing: bool,
-    pub(crate) data: Option<(Arc<Contents>, Arc<Barrier>)>,
-    /// The apiserver of the last watch, and when that began.
-    connection: Option<(Arc<str>, Instant)>,
+    pub(crate) data: Option<FeedData>,
+    /// The last upstream watch, which may have ended.
+    connection: Option<Connection>,
 }
 
 impl Link {
@@ -141,6 +156,14 @@ impl Link {
             self.since = clock::now();
             self.reconnecting_since = self.since;
         }
+    }
+
+    pub(crate) fn contents(&self) -> Option<&Arc<Contents>> {
+        self.data.as_ref().map(|data| &data.contents)
+    }
+
+    pub(crate) fn barrier(&self) -> Option<&Arc<Barrier>> {
+        self.data.as_ref().map(|data| &data.barrier)
     }
 
     /// Whether its first list is under way, and worth waiting for.
@@ -168,21 +191,33 @@ pub(crate) struct Counts {
     mismatches: AtomicU64,
 }
 
+/// An apiserver at which the feed fell behind, or whose objects differed from etcd's.
+struct AvoidedEndpoint {
+    endpoint: Arc<str>,
+    since: Instant,
+}
+
 #[derive(Default)]
 struct Health {
     error: Option<String>,
-    /// The apiservers at which it fell behind, and when.
-    avoided: Vec<(Arc<str>, Instant)>,
+    avoided: Vec<AvoidedEndpoint>,
     /// How many watches it has requested after losing one.
     resumptions: u32,
     resumed_at: Option<Instant>,
 }
 
+/// Contents that were retired because they may have differed from the apiserver's.
+#[derive(Clone, Copy)]
+struct WrongContents {
+    last_revision: u64,
+    found_at: Instant,
+}
+
 #[derive(Default)]
 struct PreviousContents {
-    /// The last revision of contents that were wrong, and when that was found.
-    was_wrong: Option<(u64, Instant)>,
-    /// Set if they were right, but could not be resumed.
+    /// The last contents that were wrong.
+    wrong: Option<WrongContents>,
+    /// Set if the previous contents were right, but could not be resumed.
     gap: Option<Arc<Gap>>,
 }
 
@@ -263,14 +298,18 @@ impl Feed {
     }
 
     pub(crate) fn contents(&self) -> Option<Arc<Contents>> {
-        let link = self.link.borrow();
-        link.data.as_ref().map(|(it, _)| Arc::clone(it))
+        self.link.borrow().contents().cloned()
+    }
+
+    /// The contents with their barrier, whatever the phase.
+    pub(crate) fn data(&self) -> Option<FeedData> {
+        self.link.borrow().data.clone()
     }
 
     /// The contents, if they are connected and not known to be behind.
     pub(crate) fn current(&self) -> Option<Arc<Contents>> {
         let link = self.link.borrow();
-        let (contents, barrier) = link.data.as_ref()?;
+        let FeedData { contents, barrier } = link.data.as_ref()?;
         (link.phase == Phase::Ready && !barrier.is_behind()).then(|| Arc::clone(contents))
     }
 
@@ -305,9 +344,11 @@ impl Feed {
     /// Whether a client that resumes from `revision` may have got it from wrong contents. An
     /// apiserver would let it go on.
     pub(crate) fn is_wrong_at(&self, contents: &Contents, revision: u64) -> bool {
-        let wrong = self.previous.lock().was_wrong;
-        wrong.is_some_and(|(last, at)| revision <= last && clock::since(at) < WRONG_REMEMBERED_FOR)
-            && !contents.has_revision(revision)
+        let wrong = self.previous.lock().wrong;
+        let may_be_wrong = wrong.is_some_and(|wrong| {
+            revision <= wrong.last_revision && clock::since(wrong.found_at) < WRONG_REMEMBERED_FOR
+        });
+        may_be_wrong && !contents.has_revision(revision)
     }
 
     pub(crate) fn source<'a>(&'a self, endpoint: &'a str) -> Source<'a> {
@@ -322,8 +363,8 @@ impl Feed {
     pub(crate) fn endpoint(&self) -> Option<Arc<str>> {
         let link = self.link.borrow();
         let connection = link.connection.as_ref();
-        let (own, _) = connection.filter(|_| link.phase == Phase::Ready)?;
-        Some(Arc::clone(own))
+        let connection = connection.filter(|_| link.phase == Phase::Ready)?;
+        Some(Arc::clone(&connection.endpoint))
     }
 
     /// The apiservers to call. The feed's own comes first: it is known to have the history, which
@@ -356,22 +397,25 @@ impl Feed {
 
     fn avoided_since(&self, endpoint: &str) -> Option<Instant> {
         let avoided = &self.health.lock().avoided;
-        let found = avoided.iter().find(|(it, _)| **it == *endpoint);
+        let found = avoided.iter().find(|it| *it.endpoint == *endpoint);
         found
-            .map(|(_, at)| *at)
+            .map(|it| it.since)
             .filter(|at| clock::since(*at) < AVOID_FOR)
     }
 
     /// Whether it avoids any apiserver.
     pub(crate) fn has_fallen_behind(&self) -> bool {
         let avoided = &self.health.lock().avoided;
-        avoided.iter().any(|(_, at)| clock::since(*at) < AVOID_FOR)
+        avoided.iter().any(|it| clock::since(it.since) < AVOID_FOR)
     }
 
     pub(crate) fn set_avoided(&self, endpoint: &Arc<str>) {
         let avoided = &mut self.health.lock().avoided;
-        avoided.retain(|(it, at)| it != endpoint && clock::since(*at) < AVOID_FOR);
-        avoided.push((Arc::clone(endpoint), clock::now()));
+        avoided.retain(|it| it.endpoint != *endpoint && clock::since(it.since) < AVOID_FOR);
+        avoided.push(AvoidedEndpoint {
+            endpoint: Arc::clone(endpoint),
+            since: clock::now(),
+        });
     }
 
     pub(crate) fn is_ready(&self) -> bool {
@@ -488,7 +532,10 @@ impl Feed {
             definition,
         } = loaded;
         let barrier = Arc::new(Barrier::new(Arc::clone(&self.shared)));
-        let data = (Arc::clone(&contents), Arc::clone(&barrier));
+        let data = FeedData {
+            contents: Arc::clone(&contents),
+            barrier: Arc::clone(&barrier),
+        };
         self.backfill.reset();
         self.link.send_modify(|link| link.data = Some(data));
         let resumed = Notify::new();
@@ -504,7 +551,10 @@ impl Feed {
         self.note_size(contents.sizes().held_bytes, 0, 0);
         if matches!(stop, Stop::Mismatch(_) | Stop::Redefined | Stop::Upgraded) {
             contents.mark_wrong();
-            self.previous.lock().was_wrong = Some((contents.revision(), clock::now()));
+            self.previous.lock().wrong = Some(WrongContents {
+                last_revision: contents.revision(),
+                found_at: clock::now(),
+            });
         }
         let gap = match stop {
             Stop::Source(SourceError::Expired) => Gap::after(&contents, &self.shared.budget).await,
@@ -559,7 +609,9 @@ impl Feed {
             data = link.data.take();
         });
         self.evicted.store(false, Ordering::Relaxed);
-        let Some((contents, _)) = data else { return };
+        let Some(FeedData { contents, .. }) = data else {
+            return;
+        };
         *self.load_progress.lock() = None;
         contents.retire(clock::now());
         self.backfill.note_progress();
@@ -579,7 +631,10 @@ impl Feed {
         self.link.send_modify(|link| {
             link.enter(Phase::Ready);
             link.is_unreachable = false;
-            link.connection = Some((Arc::clone(endpoint), clock::now()));
+            link.connection = Some(Connection {
+                endpoint: Arc::clone(endpoint),
+                since: clock::now(),
+            });
         });
         self.backfill.note_progress();
         self.shared.release_wanted.notify_one();
@@ -587,7 +642,7 @@ impl Feed {
 
     pub(crate) fn was_connected_since(&self, time: Instant) -> bool {
         let link = self.link.borrow();
-        link.connection.as_ref().is_some_and(|(_, at)| *at >= time)
+        link.connection.as_ref().is_some_and(|it| it.since >= time)
     }
 
     /// Whether its events may come from another apiserver process than at `time`.
@@ -632,9 +687,10 @@ impl Feed {
 
     pub(crate) fn status(&self) -> FeedStatus {
         let link = self.link.borrow().clone();
-        let (contents, barrier) = link.data.unzip();
-        let sizes = contents.as_ref().map(|it| it.sizes()).unwrap_or_default();
-        let lag = barrier.as_ref().and_then(|it| it.lag());
+        let contents = link.contents();
+        let barrier = link.barrier();
+        let sizes = contents.map(|it| it.sizes()).unwrap_or_default();
+        let lag = barrier.and_then(|it| it.lag());
         let lagging = lag.map(|it| it.since);
         let is_unproven = lag.is_some_and(|lag| lag.cause == LagCause::Unproven);
         let (state, behind_since) = match link.phase {

@@ -28,6 +28,12 @@ const UNPAID_MAX: Duration = Duration::from_secs(300);
 #[derive(Default)]
 struct Stamp(AtomicU64);
 
+/// Recent reads, each weighted by the age that it had at one time.
+struct AgedUses {
+    at: Instant,
+    uses: f64,
+}
+
 pub(crate) struct Usage {
     began: Instant,
     /// Includes reads that were forwarded.
@@ -39,8 +45,7 @@ pub(crate) struct Usage {
     remembered: Stamp,
     /// Not yet part of `uses`, so that requests take no lock.
     new_uses: AtomicU64,
-    /// Recent reads, each weighted by its age at that time.
-    uses: Mutex<(Instant, f64)>,
+    uses: Mutex<AgedUses>,
 }
 
 impl Usage {
@@ -53,7 +58,7 @@ impl Usage {
             paid: Stamp::default(),
             remembered: Stamp::default(),
             new_uses: AtomicU64::new(0),
-            uses: Mutex::new((now, 0.0)),
+            uses: Mutex::new(AgedUses { at: now, uses: 0.0 }),
         };
         usage.note_read(now);
         usage
@@ -118,7 +123,7 @@ impl Usage {
 
     /// Ages the count of reads, and returns it. Called about once a second.
     pub(crate) fn update_uses(&self, now: Instant) -> f64 {
-        let (at, uses) = &mut *self.uses.lock();
+        let AgedUses { at, uses } = &mut *self.uses.lock();
         let halvings = now
             .saturating_duration_since(*at)
             .div_duration_f64(USES_HALF_LIFE);

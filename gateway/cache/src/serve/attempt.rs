@@ -19,7 +19,7 @@ use crate::barrier::Barrier;
 use crate::cache::Cache;
 use crate::codec::Encoding;
 use crate::contents::Contents;
-use crate::feed::{Feed, FeedKey, History, Link, Phase, RECONNECT_GRACE};
+use crate::feed::{Feed, FeedData, FeedKey, History, Link, Phase, RECONNECT_GRACE};
 use crate::read::{Operation, Read, Version};
 use crate::selector::Selector;
 use crate::status::Miss;
@@ -96,7 +96,7 @@ impl Attempt<'_> {
         };
         let is_custom = |feed: &Arc<Feed>| {
             let link = feed.link.borrow();
-            link.data.as_ref().is_some_and(|(it, _)| it.codec.is_custom)
+            link.contents().is_some_and(|it| it.codec.is_custom)
         };
         find(self.read.encoding).or_else(|| {
             self.read
@@ -169,7 +169,7 @@ impl Attempt<'_> {
 
     /// Serves a lone consistent read if nothing at all has been written, which one probe shows.
     async fn serve_if_quiet(&self, feed: &Arc<Feed>) -> Option<Served> {
-        let (contents, barrier) = feed.link.borrow().data.clone()?;
+        let FeedData { contents, barrier } = feed.data()?;
         if !feed.is_ready() || !barrier.is_quiet() {
             return None;
         }
@@ -243,7 +243,7 @@ impl Attempt<'_> {
     ) -> (Plan, Option<Selector>) {
         // The plan of a read that never waits does not depend on the contents.
         let data = link.data.as_ref().filter(|_| self.wait != Wait::Never);
-        let contents = data.map(|(contents, _)| &**contents);
+        let contents = data.map(|data| &*data.contents);
         let selector = contents.and_then(|contents| self.selector(contents));
         let input = PlanInput {
             feed: feed_state(feed, link),
@@ -251,8 +251,8 @@ impl Attempt<'_> {
             may_wait_for_feed,
             is_narrow: self.is_narrow,
             has_valid_selector: selector.is_some(),
-            proof: match data.filter(|(contents, _)| self.needs_barrier(contents)) {
-                Some((_, barrier)) if barrier.uses_metastore() => Proof::Metastore,
+            proof: match data.filter(|data| self.needs_barrier(&data.contents)) {
+                Some(data) if data.barrier.uses_metastore() => Proof::Metastore,
                 Some(_) => Proof::Probe,
                 None => Proof::NotNeeded,
             },
@@ -268,7 +268,7 @@ impl Attempt<'_> {
         serving: Serving,
         selector: Selector,
     ) -> Result<Served, Unserved> {
-        let (contents, barrier) = link.data.as_ref().ok_or(Unserved::Retired)?;
+        let FeedData { contents, barrier } = link.data.as_ref().ok_or(Unserved::Retired)?;
         match serving {
             Serving::Now => self.authorize(contents).await?,
             Serving::Stale => self.authorize_in_outage(link.since).await?,
@@ -426,7 +426,7 @@ fn feed_state(feed: &Feed, link: &Link) -> FeedState {
     let is_stale = || link.serves_stale(feed.shared.settings.load().stale_for);
     match (link.phase, &link.data) {
         _ if feed.is_displaced() => FeedState::TooLarge,
-        (Phase::Ready, Some((_, barrier))) if !barrier.is_behind() => FeedState::Current,
+        (Phase::Ready, Some(data)) if !data.barrier.is_behind() => FeedState::Current,
         (Phase::Ready, _) => FeedState::Behind,
         (Phase::Reconnecting, _) if is_stale() => FeedState::Stale,
         (Phase::Reconnecting, _) => FeedState::Reconnecting,

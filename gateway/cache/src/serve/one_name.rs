@@ -52,8 +52,8 @@ pub(super) fn note_silent_watch(feed: &Feed, now: Instant) {
 
 /// `None` if the feed has other contents by now.
 fn barrier_of(feed: &Feed, contents: &Contents) -> Option<Arc<Barrier>> {
-    let (current, barrier) = feed.link.borrow().data.clone()?;
-    std::ptr::eq(Arc::as_ptr(&current), contents).then_some(barrier)
+    let data = feed.data()?;
+    std::ptr::eq(Arc::as_ptr(&data.contents), contents).then_some(data.barrier)
 }
 
 impl Attempt<'_> {

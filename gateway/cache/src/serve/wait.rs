@@ -3,6 +3,8 @@
 //! A proof can take a second. The read waits only if an apiserver would take as long to send the
 //! result, if many clients share the proof, or if the apiservers are short of capacity.
 
+use std::sync::Arc;
+
 use http::Response;
 use sluice_core::body::Body;
 use sluice_core::runtime::clock;
@@ -73,10 +75,9 @@ impl Attempt<'_> {
             return (Wait::Allowed, None);
         }
         let link = feed.link.borrow().clone();
-        let (contents, barrier) = link.data.unzip();
-        let contents = contents.as_deref();
+        let contents = link.contents().map(Arc::as_ref);
         let may_be_slow = match link.phase {
-            Phase::Ready => !barrier.is_some_and(|it| it.uses_metastore()),
+            Phase::Ready => !link.barrier().is_some_and(|it| it.uses_metastore()),
             Phase::Reconnecting => true,
             Phase::Loading | Phase::TooLarge | Phase::Unavailable => false,
         };

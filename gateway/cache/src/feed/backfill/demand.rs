@@ -14,13 +14,20 @@ pub(super) const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// A request that does not fit is repeated after the next attempt.
 const WANTED_MAX: usize = 4096;
 
+/// After a temporary failure, this revision and older ones are not tried again for a while.
+#[derive(Clone, Copy)]
+struct Postponed {
+    revision: u64,
+    until: Instant,
+}
+
 #[derive(Default)]
 struct State {
     wanted: BTreeSet<u64>,
     /// The newest revision with each kind of failure, which older ones share.
     expired: u64,
     failed: u64,
-    postponed: Option<(u64, Instant)>,
+    postponed: Option<Postponed>,
     /// Set from a failure until nothing is wanted.
     is_searching: bool,
 }
@@ -38,11 +45,15 @@ impl Demand {
 
     pub(super) fn failure(&self, revision: u64, now: Instant) -> Option<Failure> {
         let state = self.state.lock();
-        match state.postponed {
-            _ if revision <= state.expired => Some(Failure::Expired),
-            _ if revision <= state.failed => Some(Failure::Permanent),
-            Some((newest, until)) if revision <= newest && now < until => Some(Failure::Temporary),
-            _ => None,
+        let is_postponed = |it: Postponed| revision <= it.revision && now < it.until;
+        if revision <= state.expired {
+            Some(Failure::Expired)
+        } else if revision <= state.failed {
+            Some(Failure::Permanent)
+        } else if state.postponed.is_some_and(is_postponed) {
+            Some(Failure::Temporary)
+        } else {
+            None
         }
     }
 
@@ -84,7 +95,10 @@ impl Demand {
             Ok(()) => state.wanted.retain(|wanted| *wanted < revision),
             Err(Failure::Expired) => state.expired = state.expired.max(revision),
             Err(Failure::Permanent) => state.failed = state.failed.max(revision),
-            Err(Failure::Temporary) => state.postponed = Some((revision, now + RETRY_AFTER)),
+            Err(Failure::Temporary) => {
+                let until = now + RETRY_AFTER;
+                state.postponed = Some(Postponed { revision, until });
+            }
         }
         if result.is_err() {
             state.wanted.retain(|wanted| *wanted > revision);

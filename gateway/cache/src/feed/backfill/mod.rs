@@ -78,8 +78,8 @@ impl Feed {
         if seen >= contents.oldest_revision() {
             return History::Complete;
         }
-        let was_wrong = self.previous.lock().was_wrong;
-        let may_be_wrong = was_wrong.is_some_and(|(last, _)| seen <= last);
+        let wrong = self.previous.lock().wrong;
+        let may_be_wrong = wrong.is_some_and(|wrong| seen <= wrong.last_revision);
         if may_be_wrong || self.gap_after(seen).is_some() || contents.retired.is_cancelled() {
             return History::Unavailable;
         }

@@ -44,10 +44,15 @@ enum EventType {
     Deleted,
 }
 
+struct ReplayedEvent {
+    object: Arc<Object>,
+    event_type: EventType,
+}
+
 struct Replay<'a> {
     source: Source<'a>,
     contents: &'a Contents,
-    events: Vec<(Arc<Object>, EventType)>,
+    events: Vec<ReplayedEvent>,
     charge: Charge,
 }
 
@@ -86,9 +91,9 @@ impl Replay<'_> {
     async fn watch(&mut self, start: u64, end: u64) -> Result<bool, Failure> {
         // The previous watch may have ended within a transaction.
         let last = self.events.last();
-        let after = last.map_or(start, |(object, _)| object.resource_version() - 1);
+        let after = last.map_or(start, |event| event.object.resource_version() - 1);
         self.events
-            .retain(|(object, _)| object.resource_version() <= after);
+            .retain(|event| event.object.resource_version() <= after);
         let codec = &self.contents.codec;
         let mut watch = self.source.watch(codec, after, WATCH_SECONDS).await?;
         while let Some(event) = watch.next_raw().await? {
@@ -105,7 +110,7 @@ impl Replay<'_> {
                 return Ok(true);
             }
             reserve(&mut self.charge, &object)?;
-            self.events.push((object, event_type));
+            self.events.push(ReplayedEvent { object, event_type });
         }
         Ok(false)
     }
@@ -116,7 +121,7 @@ impl Replay<'_> {
         let codec = &*self.contents.codec;
         let mut latest: HashMap<Arc<str>, Option<Arc<Object>>> = HashMap::default();
         let mut firsts = Vec::new();
-        for (object, event_type) in &self.events {
+        for ReplayedEvent { object, event_type } in &self.events {
             let is_first = latest.insert(Arc::clone(&object.key), None).is_none();
             if is_first && *event_type != EventType::Added {
                 firsts.push(Arc::clone(object));
@@ -135,7 +140,8 @@ impl Replay<'_> {
                 latest.insert(Arc::clone(&old.key), Some(old));
             }
         }
-        let changes = self.events.into_iter().map(|(object, event_type)| {
+        let changes = self.events.into_iter().map(|event| {
+            let ReplayedEvent { object, event_type } = event;
             let key = Arc::clone(&object.key);
             let revision = object.resource_version();
             // The current version is in memory already.

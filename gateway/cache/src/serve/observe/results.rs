@@ -19,7 +19,7 @@ use super::copy::{BYTES_MAX, ResponseCopy};
 use crate::barrier::Barrier;
 use crate::codec::{Encoding, INITIAL_EVENTS_END};
 use crate::contents::Contents;
-use crate::feed::Feed;
+use crate::feed::{Feed, FeedData};
 use crate::object::{self, parse_revision};
 use crate::read::Operation;
 use crate::selector::Selector;
@@ -72,7 +72,7 @@ impl Expected {
             }
             Operation::Watch(_) => return None,
         };
-        let (contents, barrier) = feed.link.borrow().data.clone()?;
+        let FeedData { contents, barrier } = feed.data()?;
         Some(Expected {
             selector: Arc::new(attempt.selector(&contents)?),
             feed: feed.is_ready().then(|| Arc::clone(feed))?,

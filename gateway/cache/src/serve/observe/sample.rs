@@ -18,7 +18,7 @@ use super::results::Expected;
 use super::takeovers::Takeovers;
 use crate::access::{AccessRequest, Agreement, Suspects};
 use crate::cache::Cache;
-use crate::feed::Feed;
+use crate::feed::{Feed, FeedData};
 
 /// The pause after a comparison. It is taken once more for each MiB, which keeps the work at a few
 /// milliseconds a second.
@@ -69,8 +69,8 @@ impl Sampler {
     /// Whether one probe would probably prove the feed current. It is sent, as the read would have
     /// sent it, so that later reads know when the cluster is no longer quiet.
     pub(super) fn is_quiet(&self, feed: &Feed) -> bool {
-        let data = feed.link.borrow().data.clone();
-        let Some((contents, barrier)) = data.filter(|(_, it)| it.is_quiet()) else {
+        let quiet = feed.data().filter(|data| data.barrier.is_quiet());
+        let Some(FeedData { contents, barrier }) = quiet else {
             return false;
         };
         if let Ok(permit) = Arc::clone(&self.probes).try_acquire_owned() {
