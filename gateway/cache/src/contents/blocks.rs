@@ -32,9 +32,16 @@ enum Layout {
     Events,
 }
 
+/// The same objects make another block in each format.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Format {
+    layout: Layout,
+    form: Form,
+}
+
 struct Entry {
     serials: Box<[u64]>,
-    format: (Layout, Form),
+    format: Format,
     block: Block,
     used: Instant,
 }
@@ -76,19 +83,18 @@ impl Blocks {
         now: Instant,
     ) -> Block {
         let objects = take_run(items);
-        self.get(
-            &objects,
-            (Layout::Items { is_first }, codec.form),
-            now,
-            || {
-                let mut raw = buffer_for(&objects);
-                for object in &objects {
-                    let is_first = is_first && raw.is_empty();
-                    codec.write_item(&mut raw, object, is_first);
-                }
-                Block::compress(&raw, false)
-            },
-        )
+        let format = Format {
+            layout: Layout::Items { is_first },
+            form: codec.form,
+        };
+        self.get(&objects, format, now, || {
+            let mut raw = buffer_for(&objects);
+            for object in &objects {
+                let is_first = is_first && raw.is_empty();
+                codec.write_item(&mut raw, object, is_first);
+            }
+            Block::compress(&raw, false)
+        })
     }
 
     /// Takes the next run as initial events. Limits and meters read them, so they are returned plain,
@@ -101,7 +107,11 @@ impl Blocks {
         }
         let raw = Bytes::from(raw);
         let compress = || Block::compress(&raw, false);
-        let block = self.get(&objects, (Layout::Events, codec.form), now, compress);
+        let format = Format {
+            layout: Layout::Events,
+            form: codec.form,
+        };
+        let block = self.get(&objects, format, now, compress);
         block.remember(raw.clone());
         raw
     }
@@ -109,7 +119,7 @@ impl Blocks {
     fn get(
         &self,
         objects: &[Arc<Object>],
-        format: (Layout, Form),
+        format: Format,
         now: Instant,
         compress: impl FnOnce() -> Block,
     ) -> Block {

@@ -14,8 +14,14 @@ thread_local! {
     static LAST_EVENT: RefCell<Option<(EventId, Bytes)>> = const { RefCell::new(None) };
 }
 
-/// The type, the object's serial, the revision and the form.
-type EventId = (&'static str, u64, u64, Form);
+/// Events with equal ids are encoded as equal bytes.
+#[derive(PartialEq, Eq)]
+struct EventId {
+    event_type: &'static str,
+    serial: u64,
+    revision: u64,
+    form: Form,
+}
 
 #[derive(Clone, Copy)]
 struct Event<'a> {
@@ -88,17 +94,18 @@ impl<'a> EventFrame<'a> {
         let Some(event) = self.single else {
             return self.out.into();
         };
-        let id = (
-            event.event_type,
-            event.object.serial,
-            event.revision,
-            self.codec.form,
-        );
+        let id = EventId {
+            event_type: event.event_type,
+            serial: event.object.serial,
+            revision: event.revision,
+            form: self.codec.form,
+        };
         LAST_EVENT.with_borrow_mut(|last| match last {
             Some((last_id, bytes)) if *last_id == id => bytes.clone(),
             _ => {
                 self.write(event);
-                last.insert((id, self.out.into())).1.clone()
+                let (_, bytes) = last.insert((id, self.out.into()));
+                bytes.clone()
             }
         })
     }

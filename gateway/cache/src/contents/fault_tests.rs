@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::tests::Rig;
+use super::tests::{ALL_REVISIONS, Rig};
 use super::*;
 
 const ALL: (&str, &str, &str) = ("", "", "");
@@ -29,7 +29,7 @@ fn watch(rig: &Rig, start: WatchStart) -> Arc<Watcher> {
 }
 
 /// The names in a watcher's next frame.
-fn names(rig: &Rig, watcher: &Watcher, revisions: (u64, u64), bytes_max: usize) -> Vec<String> {
+fn names(rig: &Rig, watcher: &Watcher, revisions: RevisionRange, bytes_max: usize) -> Vec<String> {
     let frame = rig.contents.next_events(watcher, revisions, bytes_max);
     let frame = frame.ok().unwrap();
     let events = serde_json::Deserializer::from_slice(&frame).into_iter::<Value>();
@@ -48,15 +48,19 @@ fn a_watch_stays_open_until_its_transaction_is_complete() {
     let watcher = watch(&rig, WatchStart::Now);
     let later = rig.now + TRANSACTION_PAUSE;
     delete(&rig, 9, 0).unwrap();
-    assert_eq!(names(&rig, &watcher, (0, u64::MAX), 1), ["p0"]);
+    assert_eq!(names(&rig, &watcher, ALL_REVISIONS, 1), ["p0"]);
     assert_eq!(rig.contents.hold_until(&watcher, rig.now), Some(later));
     delete(&rig, 9, 1).unwrap();
     delete(&rig, 9, 2).unwrap();
     delete(&rig, 10, 3).unwrap();
-    assert_eq!(names(&rig, &watcher, (0, 9), 1), ["p1"]);
+    let through_9 = RevisionRange {
+        after: 0,
+        through: 9,
+    };
+    assert_eq!(names(&rig, &watcher, through_9, 1), ["p1"]);
     assert!(watcher.is_inside_transaction());
     assert_eq!(rig.contents.hold_until(&watcher, later), Some(later));
-    assert_eq!(names(&rig, &watcher, (0, 9), 1 << 20), ["p2"]);
+    assert_eq!(names(&rig, &watcher, through_9, 1 << 20), ["p2"]);
     assert_eq!(rig.contents.hold_until(&watcher, rig.now), None);
 }
 
@@ -73,7 +77,7 @@ fn a_watch_that_was_taken_over_gets_nothing_twice_wherever_the_feed_is() {
         for (revision, n) in after {
             delete(&rig, *revision, *n).unwrap();
         }
-        let found = names(&rig, &watcher, (0, u64::MAX), 1 << 20);
+        let found = names(&rig, &watcher, ALL_REVISIONS, 1 << 20);
         assert_eq!(found, ["p3", "p4"], "after {applied} events");
     }
 }
@@ -91,7 +95,11 @@ fn a_list_inside_a_transaction_is_completed_by_its_watch() {
         delete(&rig, 9, 2).unwrap();
         let watcher = watch(&rig, WatchStart::After(9));
         let expected: &[&str] = if is_listed { &["p1", "p2"] } else { &[] };
-        assert_eq!(names(&rig, &watcher, (9, u64::MAX), 1 << 20), expected);
+        let after_9 = RevisionRange {
+            after: 9,
+            through: u64::MAX,
+        };
+        assert_eq!(names(&rig, &watcher, after_9, 1 << 20), expected);
         assert!(
             rig.contents
                 .snapshot(&all, "", Some(9))
@@ -110,7 +118,7 @@ fn a_feed_resumes_before_a_transaction_that_may_be_incomplete() {
     assert_eq!(rig.contents.resume_revision(), 8);
     delete(&rig, 9, 0).unwrap();
     delete(&rig, 9, 1).unwrap();
-    assert_eq!(names(&rig, &watcher, (0, u64::MAX), 1 << 20), ["p0", "p1"]);
+    assert_eq!(names(&rig, &watcher, ALL_REVISIONS, 1 << 20), ["p0", "p1"]);
     assert!(rig.contents.may_lack_events(&watcher));
     rig.contents.advance(12);
     assert!(!rig.contents.may_lack_events(&watcher));
@@ -124,11 +132,11 @@ fn a_watcher_that_is_overtaken_inside_a_transaction_knows_it() {
     let rig = filled(1 << 20, 600);
     let watcher = watch(&rig, WatchStart::Now);
     delete(&rig, 999, 0).unwrap();
-    names(&rig, &watcher, (0, u64::MAX), 1);
+    names(&rig, &watcher, ALL_REVISIONS, 1);
     (1..600).for_each(|n| delete(&rig, 999, n).unwrap());
     assert!(
         rig.contents
-            .next_events(&watcher, (0, u64::MAX), 1)
+            .next_events(&watcher, ALL_REVISIONS, 1)
             .is_err()
     );
     assert!(watcher.is_inside_transaction());

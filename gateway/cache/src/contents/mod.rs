@@ -43,7 +43,7 @@ use blocks::Blocks;
 use events::EventFrame;
 use ring::Ring;
 use wakeups::Wakeups;
-use watchers::Watchers;
+use watchers::{NextChange, Watchers};
 
 pub use ring::Change;
 pub(crate) use snapshot::{Items, Snapshot};
@@ -80,6 +80,12 @@ struct Transaction {
     is_exposed: AtomicBool,
 }
 
+/// The contents' revision at one call of [`Contents::tick`].
+struct Tick {
+    at: Instant,
+    revision: u64,
+}
+
 struct State {
     revision: u64,
     newest: Option<Transaction>,
@@ -87,7 +93,7 @@ struct State {
     ring: Ring,
     watchers: Watchers,
     /// The revision at each recent tick, oldest first.
-    recent: VecDeque<(Instant, u64)>,
+    recent: VecDeque<Tick>,
     is_retired: bool,
 }
 
@@ -104,6 +110,7 @@ pub(crate) struct Contents {
     is_wrong: AtomicBool,
     state: RwLock<State>,
     progress: watch::Sender<u64>,
+    /// The objects at older revisions that were listed lately, by revision.
     rewound: Mutex<VecDeque<(u64, Objects)>>,
     budget: Arc<Budget>,
 }
@@ -117,6 +124,14 @@ pub(crate) enum WatchStart {
     After(u64),
     /// Its client has had every event of the revision.
     Above(u64),
+}
+
+/// The revisions whose events a watcher may get.
+#[derive(Clone, Copy)]
+pub(crate) struct RevisionRange {
+    /// The revision that its client has. Of that revision, it gets only the late events.
+    pub(crate) after: u64,
+    pub(crate) through: u64,
 }
 
 #[derive(Debug, Default)]
@@ -136,7 +151,8 @@ impl Contents {
     pub(crate) fn new(
         codec: Arc<Codec>,
         warnings: Vec<HeaderValue>,
-        (store, revision): (Store, u64),
+        store: Store,
+        revision: u64,
         budget: &Arc<Budget>,
         now: Instant,
     ) -> Arc<Self> {
@@ -297,8 +313,8 @@ impl Contents {
         let mut state = self.state.write();
         state.ring.trim(now);
         let revision = state.revision;
-        state.recent.push_back((now, revision));
-        let is_old = |(at, _): &(Instant, u64)| now.saturating_duration_since(*at) > EXACT_FOR;
+        state.recent.push_back(Tick { at: now, revision });
+        let is_old = |tick: &Tick| now.saturating_duration_since(tick.at) > EXACT_FOR;
         while state.recent.front().is_some_and(is_old) {
             state.recent.pop_front();
         }
@@ -306,7 +322,9 @@ impl Contents {
         let raw_bytes = state.store.raw_bytes();
         let is_kept = |it: u64| it >= oldest && state.ring.position_above(it).is_some();
         let mut rewound = self.rewound.lock();
-        let (kept, dropped): (VecDeque<_>, _) = rewound.drain(..).partition(|it| is_kept(it.0));
+        let (kept, dropped): (VecDeque<_>, _) = rewound
+            .drain(..)
+            .partition(|(revision, _)| is_kept(*revision));
         *rewound = kept;
         drop((rewound, state, dropped));
         self.blocks.sweep(raw_bytes, now);
@@ -448,7 +466,7 @@ impl Contents {
             return Some(snapshot);
         }
         snapshot.candidates = None;
-        if let Some((_, objects)) = self.rewound.lock().iter().find(|it| it.0 == revision) {
+        if let Some((_, objects)) = self.rewound.lock().iter().find(|(at, _)| *at == revision) {
             snapshot.objects = objects.clone();
             return Some(snapshot);
         }
@@ -496,14 +514,15 @@ impl Contents {
         self.state.write().watchers.remove(watcher);
     }
 
-    /// A watcher's next events from revision `after` up to `through`, and up to about `bytes_max`.
-    /// It can be empty.
+    /// A watcher's next events within `revisions`, up to about `bytes_max`. The result can be
+    /// empty.
     pub(crate) fn next_events(
         &self,
         watcher: &Watcher,
-        (after, through): (u64, u64),
+        revisions: RevisionRange,
         bytes_max: usize,
     ) -> Result<Bytes, Overtaken> {
+        let RevisionRange { after, through } = revisions;
         let state = self.state.read();
         let Some(first) = watcher.position() else {
             return Ok(Bytes::new());
@@ -512,7 +531,10 @@ impl Contents {
         let mut next = None;
         for (scanned, change) in state.ring.since(first).ok_or(Overtaken)?.enumerate() {
             if scanned == SCAN_MAX || frame.len() >= bytes_max || change.revision > through {
-                next = Some((first + scanned as u64, change.revision));
+                next = Some(NextChange {
+                    position: first + scanned as u64,
+                    revision: change.revision,
+                });
                 break;
             }
             let is_new = change.revision > watcher.seen && change.follows(after);
@@ -592,7 +614,9 @@ impl State {
     }
 
     fn oldest_exact(&self) -> u64 {
-        self.recent.front().map_or(self.revision, |(_, it)| *it)
+        self.recent
+            .front()
+            .map_or(self.revision, |tick| tick.revision)
     }
 
     fn snapshot(&self, selector: &Selector, start: &str) -> Option<Snapshot> {

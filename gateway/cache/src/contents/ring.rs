@@ -40,13 +40,27 @@ impl Change {
     }
 }
 
+/// Where the history begins: at the last dropped change, or else at the revision of a list or a
+/// backfill.
+struct Floor {
+    revision: u64,
+    /// See [`Change::is_late`].
+    is_late: bool,
+}
+
+impl Floor {
+    /// As [`Change::follows`], for the changes that are gone.
+    fn follows(&self, revision: u64) -> bool {
+        (self.revision, self.is_late) > (revision, false)
+    }
+}
+
 /// Changes have consecutive positions, which never change.
 pub(super) struct Ring {
     changes: VecDeque<Change>,
     first_position: u64,
     has_dropped: bool,
-    /// The revision of the last dropped change, and whether that was late.
-    floor: (u64, bool),
+    floor: Floor,
     charge: Charge,
 }
 
@@ -56,7 +70,10 @@ impl Ring {
             changes: VecDeque::new(),
             first_position: FIRST_POSITION,
             has_dropped: false,
-            floor: (revision, false),
+            floor: Floor {
+                revision,
+                is_late: false,
+            },
             charge: budget.charge(Use::Events),
         }
     }
@@ -66,7 +83,7 @@ impl Ring {
     }
 
     pub(super) fn floor(&self) -> u64 {
-        self.floor.0
+        self.floor.revision
     }
 
     pub(super) fn next_position(&self) -> u64 {
@@ -98,7 +115,10 @@ impl Ring {
             self.changes.push_front(change);
             self.first_position -= 1;
         }
-        self.floor = (revision, false);
+        self.floor = Floor {
+            revision,
+            is_late: false,
+        };
     }
 
     pub(super) fn trim(&mut self, now: Instant) {
@@ -123,7 +143,10 @@ impl Ring {
     fn pop(&mut self) {
         if let Some(oldest) = self.changes.pop_front() {
             self.charge.release(oldest.held_bytes());
-            self.floor = (oldest.revision, oldest.is_late);
+            self.floor = Floor {
+                revision: oldest.revision,
+                is_late: oldest.is_late,
+            };
             self.first_position += 1;
             self.has_dropped = true;
             if let Some(old) = oldest.old.filter(|it| Arc::strong_count(it) > 1) {
@@ -135,13 +158,13 @@ impl Ring {
     /// The position of the first change that a reader at `revision` may lack; `None` if some are gone.
     pub(super) fn position_after(&self, revision: u64) -> Option<u64> {
         let before = self.changes.partition_point(|it| !it.follows(revision));
-        ((revision, false) >= self.floor).then_some(self.first_position + before as u64)
+        (!self.floor.follows(revision)).then_some(self.first_position + before as u64)
     }
 
     /// The position of the first change with a higher revision; `None` if some are gone.
     pub(super) fn position_above(&self, revision: u64) -> Option<u64> {
         let before = self.changes.partition_point(|it| it.revision <= revision);
-        (revision >= self.floor.0).then_some(self.first_position + before as u64)
+        (revision >= self.floor.revision).then_some(self.first_position + before as u64)
     }
 
     pub(super) fn last_write_until(&self, revision: u64) -> Option<u64> {

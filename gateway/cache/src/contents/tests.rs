@@ -13,6 +13,11 @@ use crate::codec::tests::pod_codec;
 /// Keys with their versions.
 type Model = BTreeMap<String, u64>;
 
+pub(super) const ALL_REVISIONS: RevisionRange = RevisionRange {
+    after: 0,
+    through: u64::MAX,
+};
+
 pub(super) struct Rig {
     pub(super) contents: Arc<Contents>,
     pub(super) now: Instant,
@@ -27,7 +32,7 @@ impl Rig {
         budget.set_limit(limit);
         let codec = pod_codec(Encoding::Json);
         let store = Store::new(&budget);
-        let contents = Contents::new(codec, Vec::new(), (store, 1), &budget, now);
+        let contents = Contents::new(codec, Vec::new(), store, 1, &budget, now);
         Rig {
             contents,
             now,
@@ -122,7 +127,7 @@ impl Rig {
     fn follow(&self, watcher: &Watcher, model: &mut Model) -> Result<(), Overtaken> {
         let mut out = Vec::new();
         while !watcher.is_idle() {
-            out.extend(self.contents.next_events(watcher, (0, u64::MAX), 1000)?);
+            out.extend(self.contents.next_events(watcher, ALL_REVISIONS, 1000)?);
         }
         for event in serde_json::Deserializer::from_slice(&out).into_iter::<Value>() {
             let event = event.unwrap();
@@ -332,7 +337,7 @@ async fn only_frequent_events_for_many_watches_of_one_client_are_batched() {
     let window = Duration::from_secs(86_400);
     let mut rig = Rig::new(1 << 20, 1);
     rig.batch_for = Some(window);
-    rig.now = rig.now + BATCHES_IN_RING_MIN * window;
+    rig.now += BATCHES_IN_RING_MIN * window;
     let watch = |user: String, fields: &str| {
         let watch = rig
             .contents
@@ -348,7 +353,7 @@ async fn only_frequent_events_for_many_watches_of_one_client_are_batched() {
     let listen = || {
         for (watcher, flag) in clients.iter().flatten() {
             rig.contents
-                .next_events(watcher, (0, u64::MAX), 1 << 20)
+                .next_events(watcher, ALL_REVISIONS, 1 << 20)
                 .ok();
             flag.0.store(false, Ordering::Relaxed);
             watcher.waker.register(&Arc::clone(flag).into());
@@ -375,7 +380,7 @@ async fn only_frequent_events_for_many_watches_of_one_client_are_batched() {
     );
     let batch = rig
         .contents
-        .next_events(&clients[0][0].0, (0, u64::MAX), 1 << 20);
+        .next_events(&clients[0][0].0, ALL_REVISIONS, 1 << 20);
     assert_eq!(batch.ok().unwrap().split(|it| *it == b'\n').count(), 3);
 
     listen();

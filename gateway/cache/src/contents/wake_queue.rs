@@ -106,11 +106,14 @@ mod tests {
 
     type Log = Arc<Mutex<Vec<usize>>>;
 
-    struct Recorder(Log, usize);
+    struct Recorder {
+        log: Log,
+        connection: usize,
+    }
 
     impl Wake for Recorder {
         fn wake(self: Arc<Self>) {
-            self.0.lock().push(self.1);
+            self.log.lock().push(self.connection);
         }
     }
 
@@ -118,7 +121,11 @@ mod tests {
         let wakeup = |connection| Wakeup {
             client: 0,
             connection,
-            waker: Arc::new(Recorder(Arc::clone(log), connection)).into(),
+            waker: Arc::new(Recorder {
+                log: Arc::clone(log),
+                connection,
+            })
+            .into(),
         };
         connections.map(wakeup).collect()
     }

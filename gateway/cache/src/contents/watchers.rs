@@ -17,6 +17,13 @@ use crate::selector::{Selector, Term};
 
 const IDLE: u64 = u64::MAX;
 
+/// The change in the ring at which a watcher goes on.
+#[derive(Clone, Copy)]
+pub(super) struct NextChange {
+    pub(super) position: u64,
+    pub(super) revision: u64,
+}
+
 pub(crate) struct Watcher {
     pub(crate) selector: Arc<Selector>,
     pub(crate) waker: AtomicWaker,
@@ -44,13 +51,13 @@ impl Watcher {
         Some(self.position.load(Ordering::Acquire)).filter(|it| *it != IDLE)
     }
 
-    /// Takes the position and revision of its next change.
-    pub(super) fn set_next(&self, next: Option<(u64, u64)>) {
-        let is_inside = next.is_some_and(|(_, revision)| revision == self.sent());
+    /// `None` makes the watcher idle.
+    pub(super) fn set_next(&self, next: Option<NextChange>) {
+        let is_inside = next.is_some_and(|next| next.revision == self.sent());
         self.is_inside_transaction
             .store(is_inside, Ordering::Release);
         self.position
-            .store(next.map_or(IDLE, |it| it.0), Ordering::Release);
+            .store(next.map_or(IDLE, |next| next.position), Ordering::Release);
     }
 
     pub(crate) fn sent(&self) -> u64 {
@@ -154,7 +161,10 @@ impl Watchers {
             let groups = terms.filter_map(|term| self.by_term.get(&term));
             for watcher in groups.flat_map(HashMap::values) {
                 if watcher.is_idle() && watcher.selector.matches(object) {
-                    watcher.set_next(Some((position, change.revision)));
+                    watcher.set_next(Some(NextChange {
+                        position,
+                        revision: change.revision,
+                    }));
                     wakeups.add(watcher);
                 }
             }

@@ -90,13 +90,7 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
         store = fill(feed, &codec, first, permit, &mut pages) => store?,
         never = collecting => never,
     };
-    let contents = Contents::new(
-        codec,
-        pages.warnings,
-        (store, revision),
-        budget,
-        clock::now(),
-    );
+    let contents = Contents::new(codec, pages.warnings, store, revision, budget, clock::now());
     contents.compresses.store(compresses, Ordering::Relaxed);
     for event in events {
         contents

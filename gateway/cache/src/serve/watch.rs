@@ -22,7 +22,7 @@ use super::FRAME_BYTES;
 use super::reauthorize::{Reauthorization, ends_on_resumption};
 use super::schedule;
 use crate::access::AccessRequest;
-use crate::contents::{Contents, Snapshot, Unsent, WatchStart, Watcher, client_id};
+use crate::contents::{Contents, RevisionRange, Snapshot, Unsent, WatchStart, Watcher, client_id};
 use crate::feed::Feed;
 use crate::read::WatchOptions;
 use crate::selector::Selector;
@@ -275,9 +275,13 @@ impl WatchBody {
     }
 
     fn poll_events(&mut self, cx: &Context<'_>, through: u64) -> Polled {
+        let revisions = RevisionRange {
+            after: self.after,
+            through,
+        };
         match self
             .contents
-            .next_events(&self.watcher, (self.after, through), FRAME_BYTES / 2)
+            .next_events(&self.watcher, revisions, FRAME_BYTES / 2)
         {
             Ok(events) if events.is_empty() => {
                 // Nothing matched so far. Other tasks get a turn before the scan goes on.
