@@ -9,7 +9,8 @@ use crate::codec::{Encoding, Form};
 const CLAUSES_MAX: usize = 12;
 
 struct Clause<'a> {
-    media_type: (&'a str, &'a str),
+    main_type: &'a str,
+    subtype: &'a str,
     quality: f32,
     is_plain: bool,
     /// The group, version and kind that it asks to convert to.
@@ -23,7 +24,7 @@ impl<'a> Clause<'a> {
         let trim = |it: &'a str| it.trim_matches(' ');
         let mut parts = trim(text).split(';');
         let name = parts.next()?;
-        let media_type = match name.split_once('/').unwrap_or((name, "")) {
+        let (main_type, subtype) = match name.split_once('/').unwrap_or((name, "")) {
             (top, "") if trim(top) == "*" => ("*", "*"),
             (_, "") => return Some(None),
             (_, sub) if sub.contains('/') => return None,
@@ -50,7 +51,8 @@ impl<'a> Clause<'a> {
             }
         }
         Some(Some(Clause {
-            media_type,
+            main_type,
+            subtype,
             quality,
             is_plain,
             target: [group, version, kind],
@@ -71,11 +73,9 @@ impl<'a> Clause<'a> {
     }
 
     fn overtakes(&self, other: &Self) -> bool {
-        let ours = self.media_type;
-        let theirs = other.media_type;
         self.quality > other.quality
-            || (ours.0 != "*" && theirs.0 == "*")
-            || (ours.1 != "*" && theirs.1 == "*")
+            || (self.main_type != "*" && other.main_type == "*")
+            || (self.subtype != "*" && other.subtype == "*")
     }
 }
 
@@ -97,7 +97,7 @@ pub(crate) fn negotiate(accept: &str, is_list: bool) -> Option<(Encoding, Form, 
         ranked.insert(ahead.map_or(0, |it| it + 1), clause);
     }
     let mut choices = ranked.iter().filter_map(|clause| {
-        let encoding = match clause.media_type {
+        let encoding = match (clause.main_type, clause.subtype) {
             ("*", "*") | ("application", "*" | "json") => Some(Encoding::Json),
             ("application", "vnd.kubernetes.protobuf") => Some(Encoding::Protobuf),
             ("application", "yaml" | "cbor" | "cbor-seq") => None,
@@ -109,7 +109,8 @@ pub(crate) fn negotiate(accept: &str, is_list: bool) -> Option<(Encoding, Form, 
     let protobuf = (Encoding::Protobuf, Form::Whole);
     let fallback = choices.find(|it| *it != Some(protobuf)).flatten();
     let falls_back = first == protobuf && fallback == Some((Encoding::Json, Form::Whole));
-    Some((first.0, first.1, falls_back))
+    let (encoding, form) = first;
+    Some((encoding, form, falls_back))
 }
 
 #[cfg(test)]

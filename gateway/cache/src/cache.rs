@@ -73,7 +73,13 @@ pub(crate) struct PagePermit<'a> {
     /// The memory that all of `pages` stands for.
     share: u64,
     budget: &'a Arc<Budget>,
-    held: OnceCell<(Option<SemaphorePermit<'a>>, Charge)>,
+    held: OnceCell<HeldPage<'a>>,
+}
+
+/// What a [`PagePermit`] has acquired, and returns when it is dropped.
+struct HeldPage<'a> {
+    _permit: Option<SemaphorePermit<'a>>,
+    _charge: Charge,
 }
 
 impl PagePermit<'_> {
@@ -86,7 +92,10 @@ impl PagePermit<'_> {
             let permit = self.pages.acquire_many(permits).await.ok();
             let mut charge = self.budget.charge(Use::Pages);
             charge.add(bytes.min(self.share));
-            (permit, charge)
+            HeldPage {
+                _permit: permit,
+                _charge: charge,
+            }
         };
         self.held.get_or_init(|| acquiring).await;
     }
@@ -112,6 +121,13 @@ impl Shared {
     }
 }
 
+/// A resource, and the results of its reads.
+#[derive(Clone)]
+struct CountedResource {
+    resource: CachedResource,
+    counts: Arc<ReadCounts>,
+}
+
 /// The watch cache of one cluster. Its feeds stop when it is dropped.
 pub struct Cache {
     pub(crate) shared: Arc<Shared>,
@@ -122,9 +138,10 @@ pub struct Cache {
     /// Permits for large lists that are forwarded.
     pub(crate) forwarded_lists: ArcSwap<Semaphore>,
     pub(crate) aggregation: Arc<Aggregation>,
-    resources: ArcSwap<Vec<(CachedResource, Arc<ReadCounts>)>>,
-    /// The same for the resources that have an automatic feed.
-    automatic_resources: ArcSwap<Vec<(CachedResource, Arc<ReadCounts>)>>,
+    /// The resources that the policy names.
+    resources: ArcSwap<Vec<CountedResource>>,
+    /// The resources that have an automatic feed.
+    automatic_resources: ArcSwap<Vec<CountedResource>>,
     pub(crate) overlapping_lists: Arc<OverlappingLists>,
     /// Notified when a feed begins to take reads, or when changed APIServices may let one begin.
     pub(crate) feed_started: Arc<Notify>,
@@ -204,11 +221,12 @@ impl Cache {
         }
         let old = self.resources.load();
         let counted = settings.resources.iter().map(|resource| {
-            let counts = old.iter().find(|(it, _)| it == resource);
-            (
-                resource.clone(),
-                counts.map(|(_, it)| Arc::clone(it)).unwrap_or_default(),
-            )
+            let known = old.iter().find(|known| known.resource == *resource);
+            let counts = known.map(|known| Arc::clone(&known.counts));
+            CountedResource {
+                resource: resource.clone(),
+                counts: counts.unwrap_or_default(),
+            }
         });
         self.resources.store(Arc::new(counted.collect()));
         if settings.max_forwarded_lists != self.shared.settings.load().max_forwarded_lists {
@@ -279,7 +297,7 @@ impl Cache {
         named
             .iter()
             .chain(automatic.iter())
-            .flat_map(|(resource, counts)| counts.report(resource.name()))
+            .flat_map(|counted| counted.counts.report(counted.resource.name()))
             .collect()
     }
 
@@ -290,8 +308,8 @@ impl Cache {
         let found = named
             .iter()
             .chain(automatic.iter())
-            .find(|(it, _)| it.matches(group, resource));
-        found.map(|(_, counts)| Arc::clone(counts))
+            .find(|counted| counted.resource.matches(group, resource));
+        found.map(|counted| Arc::clone(&counted.counts))
     }
 
     pub(crate) fn is_named(&self, group: &str, resource: &str) -> bool {
@@ -354,10 +372,10 @@ impl Cache {
         let plural = &feed.key.resource;
         if self.counts(group, plural).is_none() {
             let mut counted = Vec::clone(&self.automatic_resources.load());
-            counted.push((
-                CachedResource::new(&format!("{plural}.{group}")),
-                Arc::default(),
-            ));
+            counted.push(CountedResource {
+                resource: CachedResource::new(&format!("{plural}.{group}")),
+                counts: Arc::default(),
+            });
             self.automatic_resources.store(Arc::new(counted));
         }
         self.feed_started.notify_waiters();
@@ -414,7 +432,7 @@ impl Cache {
             !feed.stop.is_cancelled()
         });
         let mut counted = Vec::clone(&self.automatic_resources.load());
-        counted.retain(|(resource, _)| {
+        counted.retain(|CountedResource { resource, .. }| {
             let mut keys = feeds.iter().map(|feed| &feed.key);
             keys.any(|key| resource.matches(&key.group, &key.resource) && is_automatic(key))
         });

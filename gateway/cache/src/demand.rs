@@ -31,16 +31,31 @@ const ROLLOUT_WITHIN: Duration = Duration::from_secs(10);
 const ROLLOUT_LISTS_MAX: usize = 64;
 
 /// A user at one address.
-pub(crate) type ClientId = (Arc<UserInfo>, IpAddr);
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct ClientId {
+    pub(crate) user: Arc<UserInfo>,
+    pub(crate) address: IpAddr,
+}
+
+/// What a feed would hold at least, and when that was seen.
+struct KnownSize {
+    bytes: u64,
+    seen_at: Instant,
+}
+
+/// A client's last large list.
+struct LargeList {
+    ended: Instant,
+    client: ClientId,
+}
 
 /// What clients read of one resource, version and encoding.
 pub(crate) struct Demand {
     pub(crate) usage: Usage,
     readers: AtomicU64,
-    /// What a feed would hold at least, and when that was seen.
-    size: Mutex<(u64, Instant)>,
-    /// When each client's last large list ended, newest first.
-    large_lists: Mutex<VecDeque<(Instant, ClientId)>>,
+    size: Mutex<KnownSize>,
+    /// One for each client, newest first.
+    large_lists: Mutex<VecDeque<LargeList>>,
 }
 
 /// An open watch, or a list in a burst, which weighs as much.
@@ -60,18 +75,23 @@ impl Demand {
 
     /// Records that a feed would hold at least `bytes`. Returns the most that is known.
     pub(crate) fn note_size(&self, bytes: u64, now: Instant) -> u64 {
-        let (size, seen_at) = &mut *self.size.lock();
-        if bytes >= *size || now > *seen_at + SIZE_KNOWN_FOR {
-            *size = bytes;
-            *seen_at = now;
+        let mut size = self.size.lock();
+        if bytes >= size.bytes || now > size.seen_at + SIZE_KNOWN_FOR {
+            *size = KnownSize {
+                bytes,
+                seen_at: now,
+            };
         }
-        *size
+        size.bytes
     }
 
     pub(crate) fn note_large_list(&self, client: &ClientId, now: Instant) {
         let mut lists = self.large_lists.lock();
-        lists.retain(|(_, other)| other != client);
-        lists.push_front((now, client.clone()));
+        lists.retain(|list| list.client != *client);
+        lists.push_front(LargeList {
+            ended: now,
+            client: client.clone(),
+        });
         lists.truncate(ROLLOUT_LISTS_MAX);
     }
 
@@ -96,7 +116,7 @@ impl Demands {
     pub(crate) fn recent_lists(&self, key: &FeedKey, now: Instant) -> usize {
         self.get(key).map_or(0, |demand| {
             let lists = demand.large_lists.lock();
-            lists.partition_point(|(ended, _)| now <= *ended + ROLLOUT_WITHIN)
+            lists.partition_point(|list| now <= list.ended + ROLLOUT_WITHIN)
         })
     }
 
@@ -108,7 +128,10 @@ impl Demands {
             let new = Arc::new(Demand {
                 usage: Usage::new(now),
                 readers: AtomicU64::new(0),
-                size: Mutex::new((0, now)),
+                size: Mutex::new(KnownSize {
+                    bytes: 0,
+                    seen_at: now,
+                }),
                 large_lists: Mutex::default(),
             });
             (all.len() < DEMANDS_MAX).then(|| Arc::clone(all.entry(key.clone()).or_insert(new)))
@@ -149,7 +172,13 @@ impl Cache {
 fn review(feed: &Feed, demand: &Demand, stale_for: Option<Duration>, now: Instant) {
     // The history stands for the events that the feed receives, which readers may not select.
     match feed.contents().map(|contents| contents.sizes()) {
-        Some(sizes) => *demand.size.lock() = (sizes.raw_bytes + sizes.ring_bytes, now),
+        Some(sizes) => {
+            let bytes = sizes.raw_bytes + sizes.ring_bytes;
+            *demand.size.lock() = KnownSize {
+                bytes,
+                seen_at: now,
+            };
+        }
         None => _ = demand.note_size(feed.bytes(), now),
     }
     if demand.readers.load(Relaxed) > 0 {

@@ -64,19 +64,36 @@ pub(crate) fn pays(uses: f64, bytes: u64, has_feed: bool) -> bool {
     Rank::new(Reason::Demand, uses, cost, has_feed) > break_even
 }
 
-/// The lowest of the `loaded` feeds, with their bytes, that together free `excess` for one of this
-/// rank. `None` if all below it would not be enough.
-fn choose<T>(rank: Rank, mut loaded: Vec<(Rank, u64, T)>, mut excess: u64) -> Option<Vec<T>> {
-    loaded.retain(|(other, bytes, _)| *other < rank && *bytes > 0);
-    loaded.sort_by(|(a, ..), (b, ..)| {
-        a.reason
-            .cmp(&b.reason)
-            .then(a.uses_per_byte.total_cmp(&b.uses_per_byte))
+/// A loaded feed that could be evicted. Tests use a name in place of the feed.
+#[derive(Clone, Copy)]
+struct Candidate<T> {
+    rank: Rank,
+    bytes: u64,
+    feed: T,
+}
+
+impl Candidate<Arc<Feed>> {
+    fn of(feed: &Arc<Feed>, now: Instant) -> Self {
+        Candidate {
+            rank: Rank::of(feed, now),
+            bytes: feed.bytes(),
+            feed: Arc::clone(feed),
+        }
+    }
+}
+
+/// The lowest of the `loaded` feeds that together free `excess` for a feed of this rank. `None` if
+/// all feeds below that rank would not be enough.
+fn choose<T>(rank: Rank, mut loaded: Vec<Candidate<T>>, mut excess: u64) -> Option<Vec<T>> {
+    loaded.retain(|candidate| candidate.rank < rank && candidate.bytes > 0);
+    loaded.sort_by(|a, b| {
+        let by_reason = a.rank.reason.cmp(&b.rank.reason);
+        by_reason.then(a.rank.uses_per_byte.total_cmp(&b.rank.uses_per_byte))
     });
     let mut lowest = loaded.into_iter();
     let mut chosen = Vec::new();
     while excess > 0 {
-        let (_, bytes, feed) = lowest.next()?;
+        let Candidate { bytes, feed, .. } = lowest.next()?;
         excess = excess.saturating_sub(bytes);
         chosen.push(feed);
     }
@@ -134,9 +151,7 @@ impl Cache {
             .filter(|it| it.key != feed.key && it.contents().is_some());
         let (leaving, staying): (Vec<_>, Vec<_>) = others.partition(|it| it.is_evicted());
         let freed: u64 = leaving.iter().map(|feed| feed.bytes()).sum();
-        let loaded = staying
-            .into_iter()
-            .map(|it| (Rank::of(it, now), it.bytes(), Arc::clone(it)));
+        let loaded = staying.into_iter().map(|it| Candidate::of(it, now));
         let rank = Rank::of(feed, now);
         let loaded: Vec<_> = loaded.collect();
         let budget = &self.shared.budget;
@@ -156,9 +171,9 @@ impl Cache {
         let feeds = self.feeds.load();
         let now = clock::now();
         let loaded = feeds.iter().filter(|it| it.contents().is_some());
-        let loaded = loaded.map(|it| (Rank::of(it, now), it.bytes(), Arc::clone(it)));
+        let loaded = loaded.map(|it| Candidate::of(it, now));
         let loaded: Vec<_> = loaded.collect();
-        let held: u64 = loaded.iter().map(|(_, bytes, _)| bytes).sum();
+        let held: u64 = loaded.iter().map(|candidate| candidate.bytes).sum();
         choose(Rank::HIGHEST, loaded, held.saturating_sub(bytes_max)).unwrap_or_default()
     }
 
@@ -180,8 +195,12 @@ impl Cache {
 mod tests {
     use super::*;
 
-    fn loaded(uses: f64, bytes: u64, name: &str) -> (Rank, u64, &str) {
-        (Rank::new(Reason::Policy, uses, bytes, true), bytes, name)
+    fn loaded(uses: f64, bytes: u64, name: &str) -> Candidate<&str> {
+        Candidate {
+            rank: Rank::new(Reason::Policy, uses, bytes, true),
+            bytes,
+            feed: name,
+        }
     }
 
     #[test]
@@ -189,12 +208,15 @@ mod tests {
         let pods = loaded(500.0, 6, "pods");
         let secrets = loaded(2000.0, 85, "secrets");
         let idle = loaded(0.0, 1, "idle");
-        assert_eq!(choose(pods.0, vec![secrets, idle], 1), Some(vec!["idle"]));
         assert_eq!(
-            choose(pods.0, vec![secrets, idle], 2),
+            choose(pods.rank, vec![secrets, idle], 1),
+            Some(vec!["idle"])
+        );
+        assert_eq!(
+            choose(pods.rank, vec![secrets, idle], 2),
             Some(vec!["idle", "secrets"])
         );
-        assert_eq!(choose(secrets.0, vec![pods, idle], 2), None);
+        assert_eq!(choose(secrets.rank, vec![pods, idle], 2), None);
     }
 
     #[test]

@@ -168,11 +168,8 @@ impl View {
         namespace: Option<&str>,
     ) -> impl Iterator<Item = &'a Object> + use<'a> {
         let keys = Selector::in_namespace(namespace.unwrap_or_default()).keys("");
-        let bounds = keys.bounds();
-        let bounds = (
-            bounds.0.map(Arc::<str>::from),
-            bounds.1.map(Arc::<str>::from),
-        );
+        let (start, end) = keys.bounds();
+        let bounds = (start.map(Arc::<str>::from), end.map(Arc::<str>::from));
         self.objects
             .range::<_, Arc<str>>(bounds)
             .map(|(_, it)| it.as_ref())

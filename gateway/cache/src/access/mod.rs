@@ -163,12 +163,19 @@ impl AccessRequest {
     }
 }
 
+/// A review that denied a read, or that failed.
+#[derive(Clone, Copy)]
+struct Refused {
+    at: Instant,
+    decision: Decision,
+}
+
 #[derive(Clone, Copy, Default)]
 struct Results {
     /// When the review began that last allowed it. A later no clears it.
     allowed: Option<Instant>,
-    /// When a review last denied it or failed.
-    refused: Option<(Instant, Decision)>,
+    /// Set if the last review did not allow the read.
+    refused: Option<Refused>,
 }
 
 #[derive(Default)]
@@ -185,8 +192,8 @@ impl Entry {
             return Some(Decision::Allowed);
         }
         refused
-            .filter(|(at, _)| now < *at + DENIED_FOR)
-            .map(|(_, it)| it)
+            .filter(|refused| now < refused.at + DENIED_FOR)
+            .map(|refused| refused.decision)
     }
 }
 
@@ -493,10 +500,14 @@ impl Access {
             let mut last_response = self.last_response.lock();
             *last_response = last_response.max(Some(began));
         }
+        let refused = |decision| Refused {
+            at: clock::now(),
+            decision,
+        };
         results.refused = match allowed {
             Some(true) => None,
-            Some(false) => Some((clock::now(), Decision::Denied)),
-            None => Some((clock::now(), Decision::Failed)),
+            Some(false) => Some(refused(Decision::Denied)),
+            None => Some(refused(Decision::Failed)),
         };
     }
 }

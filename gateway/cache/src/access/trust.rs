@@ -27,6 +27,12 @@ pub(super) enum Fallback {
     Differs(String),
 }
 
+/// A read that the gateway would allow, and that a review did not.
+struct Suspect {
+    class: Class,
+    request: Arc<AccessRequest>,
+}
+
 #[derive(Default)]
 pub(super) struct Trust {
     /// The classes in which a review has agreed, and none has disagreed since.
@@ -34,7 +40,7 @@ pub(super) struct Trust {
     /// For each other class that is in use, a read to review.
     candidates: HashMap<Class, Arc<AccessRequest>>,
     /// A decision that a review contradicted, while it is being examined.
-    suspect: Option<(Class, Arc<AccessRequest>)>,
+    suspect: Option<Suspect>,
     fallback: Option<Fallback>,
     sample: Option<Arc<AccessRequest>>,
     /// The decisions since the last sample was taken.
@@ -68,7 +74,7 @@ impl Trust {
     }
 
     fn may_confirm(&self, class: Class) -> bool {
-        let is_suspect = self.suspect.as_ref().is_some_and(|(it, _)| *it == class);
+        let is_suspect = self.suspect.as_ref().is_some_and(|it| it.class == class);
         self.fallback.is_none() && !is_suspect && self.confirmed.len() < CLASSES_MAX
     }
 
@@ -95,12 +101,14 @@ impl Trust {
     /// The class needs reviews from now on. One contradiction is examined at a time.
     pub(super) fn contradict(&mut self, class: Class, request: &Arc<AccessRequest>) {
         self.confirmed.remove(&class);
-        self.suspect
-            .get_or_insert_with(|| (class, Arc::clone(request)));
+        self.suspect.get_or_insert_with(|| Suspect {
+            class,
+            request: Arc::clone(request),
+        });
     }
 
     pub(super) fn suspect(&self) -> Option<Arc<AccessRequest>> {
-        self.suspect.as_ref().map(|(_, it)| Arc::clone(it))
+        self.suspect.as_ref().map(|it| Arc::clone(&it.request))
     }
 
     /// Ends the examination, and a fallback that it caused.

@@ -133,14 +133,20 @@ impl StoreHealth {
     }
 }
 
+/// Where a custom resource's definition is stored, and the revision that last wrote it.
+struct StoredDefinition {
+    key: String,
+    revision: u64,
+}
+
 /// Where a resource has been confirmed to be stored.
 pub(super) struct Location {
     pub(super) store: Arc<dyn Metastore>,
     /// The policy's prefix.
     pub(super) root: String,
     prefix: String,
-    /// The key and revision of a custom resource's definition, which can remove the resource.
-    definition: Option<(String, u64)>,
+    /// Set for a custom resource, because a change of its definition can remove it.
+    definition: Option<StoredDefinition>,
 }
 
 impl Location {
@@ -181,7 +187,7 @@ impl Location {
                 key.name()
             );
             let revision = store.mod_revision(&key)?;
-            Some((key, revision))
+            Some(StoredDefinition { key, revision })
         } else {
             None
         };
@@ -195,13 +201,13 @@ impl Location {
 
     /// The revision that last wrote a custom resource's definition.
     pub(super) fn definition_revision(&self) -> Option<u64> {
-        self.store.mod_revision(&self.definition.as_ref()?.0)
+        self.store.mod_revision(&self.definition.as_ref()?.key)
     }
 
     /// The revision that a feed at `cached` must reach, and the one that it may then claim.
     pub(super) fn targets(&self, cached: u64) -> Option<(u64, u64)> {
         let is_redefined =
-            |(key, revision): &(String, u64)| self.store.mod_revision(key) != Some(*revision);
+            |it: &StoredDefinition| self.store.mod_revision(&it.key) != Some(it.revision);
         // The store has not caught up, or the feed comes from another one.
         if cached > self.store.revision() || self.definition.as_ref().is_some_and(is_redefined) {
             return None;

@@ -355,7 +355,7 @@ impl Barrier {
         let own = feed.endpoint();
         let cause = match self.prober.current_revision().await {
             Some(revision) => {
-                self.confirm_metastore(feed, contents, (store_before, revision), warned)
+                self.confirm_metastore(feed, contents, store_before, revision, warned)
                     .await;
                 self.skip_unchanged(contents);
                 let proof = timeout(CHECK_TIMEOUT, contents.reached(revision)).await;
@@ -417,14 +417,15 @@ impl Barrier {
         &self,
         feed: &Feed,
         contents: &Contents,
-        (before, probed): (Option<u64>, u64),
+        store_before: Option<u64>,
+        probed: u64,
         warned: &mut bool,
     ) {
         let settings = self.shared.settings.load_full();
         let Some(root) = &settings.metastore_prefix else {
             return self.location.store(None);
         };
-        let store = self.shared.metastore.get().zip(before);
+        let store = self.shared.metastore.get().zip(store_before);
         if let Some((store, _)) = store
             && store.revision() < probed
             && !self.store_health.catch_up(&**store).await

@@ -75,8 +75,9 @@ pub(super) fn only_metadata(item: &[u8]) -> &[u8] {
 }
 
 fn metadata_field(item: &[u8], number: u32) -> Option<Content<'_>> {
-    let metadata = find(item, METADATA)?.1.bytes().ok()?;
-    Some(find(metadata, number)?.1)
+    let (_, metadata) = find(item, METADATA)?;
+    let (_, content) = find(metadata.bytes().ok()?, number)?;
+    Some(content)
 }
 
 pub(super) fn uid(item: &[u8]) -> Option<&str> {

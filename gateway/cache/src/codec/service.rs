@@ -49,8 +49,10 @@ fn json_as_listed(item: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn protobuf_as_listed(item: &[u8]) -> Option<Vec<u8>> {
-    let spec = find(item, SPEC)?.1.bytes().ok()?;
-    (find(spec, TYPE)?.1.bytes().ok()? == EXTERNAL_NAME.as_bytes()).then_some(())?;
+    let (_, spec) = find(item, SPEC)?;
+    let spec = spec.bytes().ok()?;
+    let (_, service_type) = find(spec, TYPE)?;
+    (service_type.bytes().ok()? == EXTERNAL_NAME.as_bytes()).then_some(())?;
     let (policy, _) = find(spec, INTERNAL_TRAFFIC_POLICY)?;
     let spec = [spec.get(..policy.start)?, spec.get(policy.end..)?].concat();
     replace(item, &[SPEC], &spec)

@@ -29,7 +29,10 @@ struct Time {
 
 fn get<'a>(object: &'a [u8], path: &[u32]) -> Option<&'a [u8]> {
     let envelope = object.strip_prefix(MAGIC)?;
-    let step = |message, number: &u32| find(message, *number)?.1.bytes().ok();
+    let step = |message, number: &u32| {
+        let (_, content) = find(message, *number)?;
+        content.bytes().ok()
+    };
     path.iter().try_fold(envelope, step)
 }
 

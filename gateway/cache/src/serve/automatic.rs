@@ -96,10 +96,10 @@ impl Meter {
         Some(Box::new(Meter {
             cache: Arc::clone(cache),
             key,
-            client: (
-                Arc::clone(&attempt.context.user),
-                attempt.context.client.ip(),
-            ),
+            client: ClientId {
+                user: Arc::clone(&attempt.context.user),
+                address: attempt.context.client.ip(),
+            },
             is_watch: info.is_watch(),
             lacks_end_marker: lacks_end_marker(info),
             is_first_page: info.continue_token().is_empty(),

@@ -175,7 +175,8 @@ impl Local {
 
     pub(super) fn pod_load_deadline(&self, since: Instant) -> Option<Instant> {
         let deadline = self.volumes.pods()?.load_deadline(since)?;
-        (self.state().0 != AuthorizationStatus::FALLBACK).then_some(deadline)
+        let (state, _) = self.state();
+        (state != AuthorizationStatus::FALLBACK).then_some(deadline)
     }
 
     pub(super) fn awaits_apiservers(&self, request: &AccessRequest) -> bool {

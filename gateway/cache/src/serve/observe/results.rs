@@ -210,7 +210,10 @@ fn odd_item(ours: &[Bytes], theirs: &[Bytes]) -> Option<Bytes> {
 fn read_object(encoding: Encoding, body: &Bytes) -> Option<Objects> {
     let message = match encoding {
         Encoding::Json => &**body,
-        Encoding::Protobuf => wire::open(body).ok()?.1,
+        Encoding::Protobuf => {
+            let (_, message) = wire::open(body).ok()?;
+            message
+        }
     };
     let item = raw::item(encoding, message, &[]).ok()?;
     Some(Objects {
