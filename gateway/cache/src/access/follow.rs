@@ -122,13 +122,13 @@ fn metadata_bytes(metadata: &Meta) -> usize {
 }
 
 fn role_bytes(role: &Role) -> usize {
-    let lists = role.rules.iter().flat_map(|it| {
+    let lists = role.rules.iter().flat_map(|rule| {
         [
-            &it.verbs,
-            &it.api_groups,
-            &it.resources,
-            &it.resource_names,
-            &it.non_resource_urls,
+            &rule.verbs,
+            &rule.api_groups,
+            &rule.resources,
+            &rule.resource_names,
+            &rule.non_resource_urls,
         ]
     });
     let lists = lists.map(|list| 48 + list.iter().map(|it| it.len() + 40).sum::<usize>());
@@ -311,9 +311,9 @@ impl<'a> Follower<'a> {
         self.bytes.store(bytes, Ordering::Relaxed);
         let mut policy = self.rbac.policy.write();
         if self.kind.is_binding() {
-            policy.clear_bindings(self.kind.is_namespaced())
+            policy.clear_bindings(self.kind.is_namespaced());
         } else {
-            policy.clear_roles(self.kind.is_namespaced())
+            policy.clear_roles(self.kind.is_namespaced());
         }
         for object in objects {
             object.put(&mut policy);

@@ -33,8 +33,8 @@ fn names(rig: &Rig, watcher: &Watcher, revisions: RevisionRange, bytes_max: usiz
     let frame = rig.contents.next_events(watcher, revisions, bytes_max);
     let frame = frame.ok().unwrap();
     let events = serde_json::Deserializer::from_slice(&frame).into_iter::<Value>();
-    let name = |it: Value| {
-        it["object"]["metadata"]["name"]
+    let name = |event: Value| {
+        event["object"]["metadata"]["name"]
             .as_str()
             .unwrap()
             .to_owned()

@@ -108,8 +108,8 @@ impl Rig {
                 .unwrap();
             let mut page = snapshot.select(&self.contents.codec, Arc::clone(selector), Some(limit));
             while !page.items.is_empty() {
-                page.items.take_while(|it| {
-                    all.push((it.key.to_string(), it.resource_version()));
+                page.items.take_while(|object| {
+                    all.push((object.key.to_string(), object.resource_version()));
                     all.len() % 100 != 0
                 });
             }
@@ -157,8 +157,8 @@ fn lists_pages_and_watches_agree_with_a_scan() {
             ("", "", "metadata.namespace=a"),
             ("a0", "", "metadata.name=p3"),
         ];
-        let mut readers = selectors.map(|it| {
-            let selector = rig.selector(it);
+        let mut readers = selectors.map(|selection| {
+            let selector = rig.selector(selection);
             let (watcher, _) = rig
                 .contents
                 .watch(Arc::clone(&selector), WatchStart::Now)
@@ -361,7 +361,7 @@ async fn only_frequent_events_for_many_watches_of_one_client_are_batched() {
     };
     let woken_after = async |pause| {
         tokio::time::sleep(pause).await;
-        let is_woken = |it: &&(_, Arc<Flag>)| it.1.0.load(Ordering::Relaxed);
+        let is_woken = |(_, flag): &&(_, Arc<Flag>)| flag.0.load(Ordering::Relaxed);
         clients
             .each_ref()
             .map(|it| it.iter().filter(is_woken).count())

@@ -99,11 +99,16 @@ impl Responses {
     /// Returns the number of responses that it looked at.
     pub(super) fn sweep(&self, now: Instant) -> usize {
         let mut open = Vec::new();
-        self.open.lock().retain(|it| {
-            let unsent = it.upgrade();
-            // A locked one is being written.
-            let unsent = unsent.filter(|it| it.items.try_lock().is_none_or(|it| it.is_some()));
-            unsent.map(|it| open.push(it)).is_some()
+        self.open.lock().retain(|weak| {
+            let Some(unsent) = weak.upgrade() else {
+                return false;
+            };
+            // A response whose items are locked is being written, so it still has them.
+            let has_items = unsent.items.try_lock().is_none_or(|items| items.is_some());
+            if has_items {
+                open.push(unsent);
+            }
+            has_items
         });
         let trees = &mut *self.trees.lock();
         let budget = Arc::clone(trees.budget());

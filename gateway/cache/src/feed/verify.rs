@@ -175,7 +175,7 @@ async fn arbitrate(
         let theirs = blocking(move || {
             let objects = page.items.iter().map(|it| codec.decode_item(it));
             objects
-                .map(|it| it.map(|it| (Arc::clone(&it.key), it)))
+                .map(|decoded| decoded.map(|object| (Arc::clone(&object.key), object)))
                 .collect()
         });
         let theirs: BTreeMap<Arc<str>, Arc<Object>> = theirs.await?;

@@ -75,11 +75,11 @@ pub(super) fn is_renewal(request: &[u8], stored: &[u8], revision: u64) -> bool {
 
 /// Whether an apiserver would encode this `MicroTime` in the same way.
 fn is_kept_as_sent(bytes: &[u8]) -> bool {
-    Time::decode(bytes).is_ok_and(|it| {
-        (0..=SECONDS_MAX).contains(&it.seconds)
-            && (0..1_000_000_000).contains(&it.nanos)
-            && it.nanos % 1000 == 0
-            && it.encode_to_vec() == bytes
+    Time::decode(bytes).is_ok_and(|time| {
+        (0..=SECONDS_MAX).contains(&time.seconds)
+            && (0..1_000_000_000).contains(&time.nanos)
+            && time.nanos % 1000 == 0
+            && time.encode_to_vec() == bytes
     })
 }
 

@@ -83,8 +83,8 @@ impl Attempt<'_> {
         };
         // While the feed lists again, reads that name a version are from informers that it has just
         // lost. They arrive together.
-        let is_consistent = contents.map_or(self.read.version == Version::Latest, |it| {
-            self.needs_barrier(it)
+        let is_consistent = contents.map_or(self.read.version == Version::Latest, |contents| {
+            self.needs_barrier(contents)
         });
         if !may_be_slow || !is_consistent {
             return (Wait::Allowed, None);

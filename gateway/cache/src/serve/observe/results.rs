@@ -152,7 +152,7 @@ impl Expected {
         let Some(held) = self.contents.get(key) else {
             // Only the history can show that it has not been deleted since.
             let mut changes = self.contents.changes(revision, u64::MAX)?.into_iter();
-            let has_changed = changes.any(|it| it.old.is_some_and(|old| *old.key == *key));
+            let has_changed = changes.any(|change| change.old.is_some_and(|old| *old.key == *key));
             return (!has_changed).then(Vec::new);
         };
         let codec = self.contents.codec_for(&self.selector);
