@@ -29,6 +29,7 @@ mod eviction;
 pub mod faults;
 mod feed;
 mod leases;
+mod memory_limit;
 mod object;
 mod read;
 mod release;

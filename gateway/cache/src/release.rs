@@ -3,19 +3,18 @@
 //! A large cluster's watches would starve its heartbeats if they resumed all at once. They end in
 //! batches instead, and their feeds keep running, with their memory, until the last has left.
 
+use std::sync::Weak;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use sluice_core::mode::Mode;
 use sluice_core::runtime::bounds::{self, Bound};
 use sluice_core::runtime::clock;
-use sluice_core::runtime::memory::{Level, Memory};
+use sluice_core::runtime::memory::Level;
 use sluice_kube::{Client, Limits, Path, Request};
 use tokio::time::sleep;
 
-use crate::budget::Budget;
 use crate::cache::{Cache, Shared};
 use crate::contents::Watcher;
 use crate::feed::Feed;
@@ -72,54 +71,6 @@ impl Feed {
 }
 
 impl Cache {
-    /// Lets it free an evicted feed at once when the process is short of memory.
-    #[doc(hidden)]
-    pub fn use_memory(&self, memory: &Arc<Memory>) {
-        self.shared.memory.get_or_init(|| Arc::clone(memory));
-    }
-
-    /// The size of its objects, with an estimate for the feeds that are not loaded.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn wanted_bytes(&self) -> u64 {
-        let feeds = self.feeds.load();
-        feeds
-            .iter()
-            .map(|feed| feed.bytes())
-            .fold(0, u64::saturating_add)
-    }
-
-    /// Sets a memory limit that outlasts new settings. `None` returns to theirs.
-    #[doc(hidden)]
-    pub fn assign_memory_limit(&self, limit: Option<u64>) {
-        let before = std::mem::replace(&mut *self.assigned_limit.lock(), limit);
-        if before != limit {
-            self.apply_memory_limit();
-        }
-    }
-
-    /// Applies the memory limit, unless that would evict a feed that has watches.
-    pub(crate) fn apply_memory_limit(&self) {
-        let _changing = self.changing_feeds.lock();
-        let assigned = *self.assigned_limit.lock();
-        let limit = assigned.unwrap_or(self.shared.settings.load().memory_limit);
-        let is_raised = limit > self.shared.budget.limit();
-        let mut displaced = Vec::new();
-        if limit < self.shared.budget.limit() {
-            displaced = self.feeds_beyond(Budget::object_share_of(limit));
-        }
-        let mut contents = displaced.iter().filter_map(|feed| feed.contents());
-        if !contents.any(|contents| contents.has_lasting_watches()) {
-            self.shared.budget.set_limit(limit);
-            displaced.clear();
-        }
-        for feed in self.feeds.load().iter() {
-            let is_displaced = displaced.iter().any(|other| Arc::ptr_eq(other, feed));
-            feed.displaced.store(is_displaced, Ordering::Relaxed);
-            feed.evicted.fetch_and(!is_raised, Ordering::Relaxed);
-        }
-    }
-
     /// Returns whether it has ended any watch.
     fn release_batch(&self) -> bool {
         let mut ended = 0;
