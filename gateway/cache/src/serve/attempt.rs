@@ -80,7 +80,7 @@ pub(super) struct Attempt<'a> {
     pub(super) access_request: Arc<AccessRequest>,
     /// Its token or its impersonation may lose their validity, which only a new request shows.
     pub(super) is_revocable: bool,
-    /// It reads one name or one node.
+    /// It reads one name, or the objects of one node.
     pub(super) is_narrow: bool,
     pub(super) wait: Wait,
     /// The client's `timeout`.
@@ -88,6 +88,8 @@ pub(super) struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
+    /// The feed in the read's encoding. A custom resource has no protobuf, so its JSON feed also
+    /// serves a client whose second choice is JSON.
     pub(super) fn feed(&self) -> Option<Arc<Feed>> {
         let info = self.info;
         let find = |encoding| {
@@ -115,7 +117,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// Whether it reads one name. That of a node is exempt: it is watched once, as the node starts.
+    /// Whether it reads one name, so that its client may have little time. A Node is exempt,
+    /// because it is watched only once, as the node starts.
     pub(super) fn is_urgent(&self) -> bool {
         let info = self.info;
         !info.name().is_empty() && (info.group(), info.resource()) != ("", "nodes")
@@ -134,7 +137,7 @@ impl Attempt<'_> {
         &self,
         wait: impl Future<Output = T>,
     ) -> impl Future<Output = Option<T>> {
-        // Each async function on its way would keep a copy of an unboxed future.
+        // The future is boxed, because each async function that passes it on would keep a copy.
         self.boxed_in_time(Box::pin(wait))
     }
 
@@ -150,9 +153,10 @@ impl Attempt<'_> {
         if !self.is_resumed_volume() {
             return until(deadline, wait).await;
         }
+        // A node's resumed watch of a volume also has one deadline for all its waits together.
         let feed = self.feed();
         let held = Box::pin(access.hold(&self.access_request, feed.as_deref(), received, wait));
-        // This wait is long enough to hold up a shutdown.
+        // This wait is long enough to delay a shutdown, so draining the connection ends it.
         let closing = self.context.close_token();
         Box::pin(until(deadline, closing.run_until_cancelled(held))).await??
     }
@@ -196,6 +200,8 @@ impl Attempt<'_> {
         } else {
             feed.usage.note_read(clock::now());
         }
+        // The read gets one more attempt if its feed has lost its contents or its apiserver
+        // meanwhile, because the feed may soon have new ones.
         let has_moved = || !feed.is_ready() || feed.was_connected_since(self.context.received);
         match self.serve_once(feed).await {
             Ok(served) => return Ok(served),
@@ -212,6 +218,7 @@ impl Attempt<'_> {
     }
 
     async fn serve_once(&self, feed: &Arc<Feed>) -> Result<Served, Unserved> {
+        // A read waits for its feed only once, so the second plan ends the loop.
         let mut may_wait_for_feed = true;
         loop {
             let link = feed.link.borrow().clone();
@@ -273,6 +280,7 @@ impl Attempt<'_> {
             Serving::Now => self.authorize(contents).await?,
             Serving::Stale => self.authorize_in_outage(link.since).await?,
             Serving::AfterProof => {
+                // The read is authorized first, so that a caller without rights causes no probe.
                 self.authorize(contents).await?;
                 let passing = Box::pin(self.in_time(self.pass(contents, barrier)));
                 let passed = contents.retired.run_until_cancelled(passing).await;
@@ -288,6 +296,7 @@ impl Attempt<'_> {
             }
         }
         let mut response = match self.respond(feed, contents, selector).await {
+            // Retired contents are empty, so their miss says nothing about the read.
             Err(_) if contents.retired.is_cancelled() => return Err(Unserved::Retired),
             response => response?,
         };
@@ -320,6 +329,8 @@ impl Attempt<'_> {
                 // By the time it is authorized, the apiservers may have dropped these events.
                 feed.backfill.request(seen);
             }
+            // A node's watches take this lock in turn. If one of them gets a 410 after its review,
+            // the others get theirs without a review, up to the same version.
             let locking = feed.backfill.sent_expiries.lock(&self.context.user.name);
             let locked = self.in_time(timeout(HISTORY_WAIT, locking)).await;
             sent_expiry = locked.and_then(Result::ok);
@@ -351,7 +362,8 @@ impl Attempt<'_> {
 
     /// Waits while an apiserver is reachable and the feed is likely to be back soon.
     async fn wait_for_feed(&self, feed: &Feed, since: Instant) {
-        // Nothing waits for a watch that resumes, and it would only get a 410 from an apiserver.
+        // A narrow read is cheap to forward, so it waits only briefly. A watch that resumes is the
+        // exception: its client has the objects already, and an apiserver would only send it a 410.
         let wait = if self.is_narrow && self.resumes_from().is_none() {
             NARROW_WAIT
         } else {
@@ -365,12 +377,16 @@ impl Attempt<'_> {
         let shared = &self.cache.shared;
         let may_be_stale =
             self.read.version != Version::Latest && shared.settings.load().stale_for.is_some();
+        // In an outage the wait ends at once if the read may be served stale, or if no apiserver is
+        // ready.
         let is_outage =
             |it: &Link| it.is_unreachable && (may_be_stale || !shared.cluster.is_ready());
         let is_pending = |link: &Link| link.phase == Phase::Reconnecting || link.is_loading();
         let is_settled = |link: &Link| !is_pending(link) || is_outage(link);
         let is_late = timeout(wait, changes.wait_for(is_settled)).await.is_err();
         let loading = access.load_deadline(Some(feed), self.context.received);
+        // A node's resumed watch of a volume waits longer while the apiservers start or a feed
+        // loads. The caller's `in_time` limits this wait.
         if is_late && may_hold && (awaits_apiservers || loading.is_some()) {
             drop(changes.wait_for(is_settled).await);
         }
@@ -393,6 +409,7 @@ impl Attempt<'_> {
         is_valid.then(|| selector.in_form(codec, self.read.form))?
     }
 
+    /// Waits for proof that the contents are new enough for the read. Returns whether it arrived.
     async fn pass(&self, contents: &Contents, barrier: &Barrier) -> bool {
         let passing = async {
             match (self.wait == Wait::InBurst, self.is_narrow) {
@@ -400,6 +417,7 @@ impl Attempt<'_> {
                     timeout(NAMED_WAIT, barrier.pass(contents, NAMED_PROBE_DELAY)).await == Ok(true)
                 }
                 (true, _) => barrier.pass(contents, BURST_PROBE_DELAY).await,
+                // A lone narrow read is not worth a probe, so only the metastore may prove it.
                 (false, true) => barrier.pass_locally(contents, NARROW_WAIT).await == Some(true),
                 (false, false) => barrier.pass(contents, Duration::ZERO).await,
             }
@@ -441,6 +459,8 @@ fn resume(feed: &Feed, contents: Option<&Contents>, seen: u64) -> Resume {
     let Some(contents) = contents else {
         return Resume::Backfill;
     };
+    // After a gap or wrong contents, the cache decides by itself whether the watch goes on or gets
+    // a 410.
     let knows_result = || feed.gap_after(seen).is_some() || feed.is_wrong_at(contents, seen);
     match feed.history_above(contents, seen) {
         History::Complete => Resume::Cached,

@@ -16,6 +16,8 @@ use crate::feed::{BURST_SIZE, Feed};
 use crate::status::Miss;
 
 impl Attempt<'_> {
+    /// Succeeds only if the caller may do this read. Any other result forwards it, so a denial is
+    /// always the apiserver's own.
     pub(super) async fn authorize(&self, contents: &Contents) -> Result<(), Miss> {
         let access = &self.cache.access;
         let cluster = &*self.cache.shared.cluster;
@@ -23,6 +25,8 @@ impl Attempt<'_> {
         let decision = if access.decide_at_once(&self.access_request) {
             Some(Decision::Allowed)
         } else if is_resumed || matches!(self.wait, Wait::InBurst | Wait::InFairQueue) {
+            // These reads wait for a slow review. Resumed watches and bursts arrive together, and a
+            // list in the fair queue has to wait anyway.
             let is_relist = self.resumes_from().is_none();
             let is_paced = is_resumed && !access.skips_hold(&self.access_request, is_relist);
             let deciding = access.decide(cluster, &self.access_request, is_paced);
@@ -44,7 +48,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// For a watch whose wait for a load has ended without a decision. So have thousands of others.
+    /// A 429 for a node's resumed watch that has waited for a load, and still has no decision. It
+    /// is not forwarded, because thousands of others are in the same state.
     pub(super) fn refusal_after_hold(&self, feed: &Feed, miss: Miss) -> Option<Refusal> {
         let access = &self.cache.access;
         let received = self.context.received;
@@ -65,8 +70,9 @@ impl Attempt<'_> {
         allowed.await.then_some(()).ok_or(Miss::Access)
     }
 
-    /// A review passes admission and a read does not, so a hung webhook must not hold up a read that
-    /// is cheap to forward. A few such reviews go on, for the caller's next read.
+    /// A review passes through admission control and a read does not, so a hung webhook must not
+    /// delay a read that is cheap to forward. A few such reviews go on in the background, for the
+    /// caller's next read.
     async fn decide_unless_slow(&self, contents: &Contents) -> Result<Decision, Miss> {
         let access = Arc::clone(&self.cache.access);
         let cluster = Arc::clone(&self.cache.shared.cluster);
@@ -75,7 +81,8 @@ impl Attempt<'_> {
         if let Ok(decision) = timeout(NARROW_WAIT, &mut deciding).await {
             return Ok(decision);
         }
-        // Reviews are also slow in a storm, so the read counts as one of many.
+        // Reviews are also slow when many clients arrive together, so the read counts as part of a
+        // burst.
         if self.is_slow_to_forward(Some(contents), BURST_SIZE) {
             return Ok(deciding.await);
         }

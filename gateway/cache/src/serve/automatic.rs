@@ -87,6 +87,8 @@ impl Meter {
             let page = (info.limit(), info.continue_token());
             [lists.join(&key), lists.join((&key, selection, page))]
         });
+        // A feed serves these reads whatever their size. It would forward any other read whose
+        // result is below `forwardBelow`, so only larger results count as demand.
         let is_saved = matches!(read.version, Version::Any | Version::AtLeast(_))
             || is_servable_watch
             || settings.metastore_prefix.is_some()

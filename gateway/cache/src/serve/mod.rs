@@ -158,6 +158,8 @@ impl Cache {
         outcome
     }
 
+    /// Tries the cache, and queues a list that must be forwarded. Then it confirms the caller of a
+    /// cached response, and prepares a forwarded read for a later feed or takeover.
     async fn decide(
         self: &Arc<Self>,
         context: &RequestContext,
@@ -187,6 +189,7 @@ impl Cache {
         }
         let feed = attempt.as_ref().ok().and_then(Attempt::feed);
         let mut counted = None;
+        // A list that has waited for a new feed is already known to be part of a burst.
         if let (Ok(attempt), Some(feed)) = (&mut attempt, &feed)
             && attempt.wait != Wait::InBurst
         {
@@ -205,15 +208,20 @@ impl Cache {
         let attempt = attempt.ok().map(|attempt| attempt.for_queue(is_fair));
         self.queue(context, info, attempt.as_ref(), admission, &mut outcome)
             .await;
+        // The credential is confirmed last, because that can cost a TokenReview, which a forwarded
+        // read does not need.
         let mut is_caller_known = true;
         if let Outcome::Served(_, is_stale) = outcome
             && !admission.confirm_caller(is_stale).await
         {
             is_caller_known = false;
             outcome = Outcome::Forward(Forwarding::new(Miss::Unreviewed, info.is_watch()));
+            // Without an attempt, the queue cannot serve this caller from the cache.
             self.queue(context, info, None, admission, &mut outcome)
                 .await;
         }
+        // A forwarded watch can be taken over later, unless the cache cannot evaluate its
+        // parameters.
         if let (Outcome::Forward(forwarding), Some(attempt)) = (&mut outcome, &attempt)
             && forwarding.miss != Miss::Parameters
         {

@@ -90,6 +90,8 @@ impl Cache {
             return;
         };
         let miss = forwarding.miss;
+        // The fair queue replaces the cache's permits. A list waits in it from here only if the
+        // cache may still serve that list. The caller queues any other read itself.
         if admission.has_fair_queue() {
             let is_list = info.list_shape().is_some() || starts_with_all_objects(info);
             if let Some(attempt) = attempt.filter(|_| is_transient(miss) && is_list)
@@ -99,7 +101,7 @@ impl Cache {
             }
             return;
         }
-        // A caller without rights must not occupy the queue.
+        // A caller without rights must not occupy the queue, and a small list needs no permit.
         if !matches!(miss, Miss::Access | Miss::Small)
             && self.is_named(info.group(), info.resource())
             && self.is_large_list(info, miss)
@@ -148,6 +150,8 @@ impl Cache {
         mut miss: Miss,
         deadline: Instant,
     ) -> Queued {
+        // The same future is polled in every round, so the list keeps its position in the
+        // semaphore's queue while it tries the cache.
         let mut acquiring = pin!(self.forwarded_lists.load_full().acquire_owned());
         loop {
             let wait = QUEUE_RETRY.min(deadline.saturating_duration_since(clock::now()));
@@ -194,6 +198,7 @@ async fn serve_while_queued(
     mut miss: Miss,
     admission: &mut impl Admission,
 ) -> Option<Served> {
+    // Dropping this future would leave the fair queue, so every round polls the same one.
     let mut seats = pin!(admission.wait_for_seats());
     while is_transient(miss) {
         if timeout(QUEUE_RETRY, &mut seats).await.is_ok() {
@@ -202,6 +207,7 @@ async fn serve_while_queued(
         let Some(feed) = attempt.feed().filter(|feed| feed.current().is_some()) else {
             continue;
         };
+        // If both are ready, the cache wins, because that saves an apiserver the list.
         tokio::select! {
             biased;
             result = attempt.serve(&feed) => match result {
@@ -211,6 +217,7 @@ async fn serve_while_queued(
             () = &mut seats => return None,
         }
     }
+    // The cache cannot serve the list after all, but the list keeps its queue position.
     seats.await;
     None
 }

@@ -268,6 +268,8 @@ impl Follower {
         let progressed = self
             .feed()
             .map_or(started, |feed| feed.backfill.progressed());
+        // The task subscribes before it tries the takeover, so that it misses no progress in
+        // between.
         let progressed = self.progressed.insert(Box::pin(progressed));
         if progressed.as_mut().poll(cx).is_ready() {
             cx.waker().wake_by_ref();
@@ -307,6 +309,8 @@ impl Follower {
         {
             return None;
         }
+        // The cache cannot authorize this watch of Secrets again. After a reconnection of the feed
+        // it would have to end the watch, so the watch stays at its apiserver.
         let would_end = ends_on_resumption(&feed, relay.access_request.as_ref());
         if would_end && feed.has_resumed_since(self.began.into_std()) {
             return None;
@@ -352,6 +356,8 @@ fn continuation(
     };
     match feed.history_above(contents, whole) {
         History::Complete => {
+            // If the last revision is a transaction of several objects, the client may have had
+            // only some of its events.
             (whole == last || contents.has_one_change_at_most(last)).then_some(last)
         }
         History::Missing => {

@@ -20,6 +20,7 @@ use crate::selector::Selector;
 use crate::status::Miss;
 
 impl Attempt<'_> {
+    /// The caller must have authorized the read, and proved the contents new enough for it.
     pub(super) async fn respond(
         &self,
         feed: &Arc<Feed>,
@@ -30,6 +31,7 @@ impl Attempt<'_> {
         match &self.read.operation {
             Operation::Get => {
                 let key = object::key(self.read.namespace, self.info.name());
+                // A missing object is forwarded, so that the 404 is the apiserver's own.
                 let object = contents.get(&key).ok_or(Miss::NotFound)?;
                 let body = Body::from(codec.whole_object(&object));
                 Ok(self.with_headers(contents, body, false))
@@ -112,6 +114,7 @@ impl Attempt<'_> {
             headers.append(WARNING, warning.clone());
         }
         if is_compressed && self.info.is_watch() {
+            // Limits and meters read the events of a watch, so a later step compresses them.
             response.extensions_mut().insert(CompressWatch::default());
         } else if is_compressed {
             headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
@@ -121,7 +124,7 @@ impl Attempt<'_> {
     }
 }
 
-/// The error is the message of the 410 that the watch gets instead.
+/// Where a watch begins. The error is the message of the 410 that the watch gets instead.
 fn watch_start(
     feed: &Feed,
     contents: &Contents,
@@ -135,6 +138,8 @@ fn watch_start(
         None => return Ok(WatchStart::Now),
     };
     match feed.gap_after(after) {
+        // The events between two lists are unknown. Only the watch of one object that has not
+        // changed can cross that gap.
         Some(gap) if after < contents.oldest_revision() => {
             let revision = gap.cross(contents, selector, after);
             revision.map(WatchStart::Above).ok_or(EXPIRED)

@@ -18,18 +18,20 @@ use crate::read::{Operation, Version};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wait {
-    /// It is forwarded, unless one probe proves the cache current.
+    /// The read is forwarded, unless one probe proves the cache current.
     Never,
-    /// It needs no proof, or requests one at once.
+    /// The read needs no proof, or requests one at once.
     Allowed,
     /// A watch that lets others gather for the proof, or that waits for the history to resume from.
     InBurst,
-    /// As `Allowed`, and it outwaits a slow review, because its turn in the fair queue ends any wait.
+    /// As `Allowed`, but the read also waits for a slow review, because its admission by the fair
+    /// queue ends any wait.
     InFairQueue,
 }
 
 impl Wait {
-    /// `pays_alone` tells whether the read is slow to forward, or the apiservers short of capacity.
+    /// `pays_alone` returns whether a proof is worth its time without a burst: the read is slow to
+    /// forward, or the apiservers are short of capacity.
     fn of(readers: usize, is_watch: bool, is_narrow: bool, pays_alone: impl Fn() -> bool) -> Self {
         match (readers >= BURST_SIZE, is_watch) {
             (true, true) => Wait::InBurst,
@@ -62,12 +64,15 @@ impl Attempt<'_> {
         self
     }
 
-    /// The read counts as one of the feed's concurrent reads until the guard is dropped.
+    /// Decides how long the read may wait for the cache. The read counts as one of the feed's
+    /// concurrent reads until the returned guard is dropped.
     pub(super) fn choose_wait(
         &self,
         feed: &Feed,
         is_short_of_capacity: impl Fn() -> bool,
     ) -> (Wait, Option<CountedRead>) {
+        // A few such watches a second are forwarded, and taken over later. Further ones wait for
+        // the events that they have missed, as after a restart of the gateway.
         if self.resumes_before_history(feed) && feed.backfill.misses.note(clock::now()) {
             return (Wait::InBurst, None);
         }
@@ -76,36 +81,43 @@ impl Attempt<'_> {
         }
         let link = feed.link.borrow().clone();
         let contents = link.contents().map(Arc::as_ref);
+        // Only a slow proof is worth avoiding. A proof from the metastore is quick, and a feed that
+        // is loading, too large or unavailable forwards the read without one.
         let may_be_slow = match link.phase {
             Phase::Ready => !link.barrier().is_some_and(|it| it.uses_metastore()),
             Phase::Reconnecting => true,
             Phase::Loading | Phase::TooLarge | Phase::Unavailable => false,
         };
-        // While the feed lists again, reads that name a version are from informers that it has just
-        // lost. They arrive together.
+        // While the feed lists again, reads that name a version come from the informers that it has
+        // just lost. They arrive together.
         let is_consistent = contents.map_or(self.read.version == Version::Latest, |contents| {
             self.needs_barrier(contents)
         });
         if !may_be_slow || !is_consistent {
             return (Wait::Allowed, None);
         }
+        // A proof costs an apiserver more than a narrow read, unless a burst shares it.
         if self.is_narrow && !contents.is_some_and(|it| self.may_share_proof(it)) {
             return (Wait::Never, None);
         }
-        // A read of a future version stays for seconds, so one client could keep up a burst.
+        // Reads that name a version are not counted. A read of a future version stays for seconds,
+        // so one client could keep up a burst.
         let is_counted = self.read.version == Version::Latest;
         let caller = &self.context.user;
         let now = clock::now();
         let may_join_wave = is_counted && link.phase == Phase::Ready && self.gains_from_wave();
         if may_join_wave && feed.concurrent_reads.join_wave(caller, now) {
-            // It is not counted, or the wave's wait would make other reads a burst.
+            // The watch is not counted as concurrent. Otherwise the waiting watches of the wave would
+            // turn other reads into a burst.
             return (Wait::InBurst, None);
         }
         let reads = &feed.concurrent_reads;
         let is_watch = self.info.is_watch();
         let counted = is_counted.then(|| reads.join(caller, self.context.client.ip(), now));
+        // A read that is not counted may find no readers, but the size limit is divided by them.
         let readers = reads.size(caller, now).max(1);
-        // A watch waits once, but a client's workers would wait again for each list.
+        // A watch waits only once, so each one counts. A client's parallel workers would wait again
+        // for each list, so lists count once for each client.
         let burst = if is_watch {
             readers
         } else {
@@ -115,6 +127,7 @@ impl Attempt<'_> {
         let is_small = |contents: &Contents| contents.sizes().raw_bytes < SMALL_RESOURCE_BYTES;
         let is_trivial = || !is_watch && readers == 1 && contents.is_some_and(is_small);
         let pays_alone = || {
+            // The large lists of a rollout need not overlap, so recent ones count as concurrent.
             let readers = readers.max(feed.shared.demands.recent_lists(&feed.key, now));
             self.is_slow_to_forward(contents, readers) || (is_short_of_capacity() && !is_trivial())
         };
@@ -122,13 +135,14 @@ impl Attempt<'_> {
         (wait, counted)
     }
 
-    /// Whether it resumes a watch from before the feed's history, which the feed may yet answer.
+    /// Whether the read resumes a watch from before the feed's history, and the feed may still get
+    /// the missed events or the apiservers' 410.
     fn resumes_before_history(&self, feed: &Feed) -> bool {
         let Some(seen) = self.resumes_from() else {
             return false;
         };
         if feed.link.borrow().is_loading() {
-            // Also in an outage, where each 429 would double the client's pause.
+            // This also applies in an outage, where each 429 would double the client's pause.
             return true;
         }
         let history = feed
@@ -137,8 +151,9 @@ impl Attempt<'_> {
         matches!(history, Some(History::Missing | History::Expired))
     }
 
-    /// A review costs an apiserver as much as starting a small watch, and a kubelet gives its watch
-    /// of a Secret only a second.
+    /// Whether a watch is worth delaying for a shared proof. It is not if it needs a review, which
+    /// costs an apiserver as much as starting a small watch. Nor is it if it is urgent: a kubelet
+    /// gives its watch of a Secret only a second.
     fn gains_from_wave(&self) -> bool {
         self.info.is_watch()
             && !self.is_urgent()
@@ -151,7 +166,8 @@ impl Attempt<'_> {
         let recently = clock::now().checked_sub(NAMED_WAIT);
         let is_in_time =
             !self.is_urgent() || recently.is_some_and(|it| contents.has_changed_since(it));
-        // Nobody shares its review, which costs as much as relaying it.
+        // The watch must need no review, since a review is not shared and costs as much as
+        // forwarding the watch.
         self.info.is_watch() && is_in_time && self.cache.access.is_allowed_now(&self.access_request)
     }
 

@@ -120,7 +120,8 @@ impl WatchBody {
         Some(body)
     }
 
-    /// A watch without its initial events. It was authorized at `began`, and its timeout counts from then.
+    /// A watch without its initial events. It was authorized at `began`, and its timeout counts
+    /// from then.
     pub(super) fn open(
         feed: &Arc<Feed>,
         contents: &Arc<Contents>,
@@ -218,7 +219,8 @@ impl WatchBody {
         self.timer.as_mut().reset(next);
     }
 
-    /// Ends the watch as soon as the client would take it well, with a last bookmark.
+    /// Ends the watch with a last bookmark, at the earliest time that does not make its client list
+    /// again.
     fn end_early(&mut self) {
         if self.ending.take().is_some() {
             self.deadline = self.deadline.min(self.end_allowed.max(Instant::now()));
@@ -284,7 +286,7 @@ impl WatchBody {
             .next_events(&self.watcher, revisions, FRAME_BYTES / 2)
         {
             Ok(events) if events.is_empty() => {
-                // Nothing matched so far. Other tasks get a turn before the scan goes on.
+                // Nothing has matched so far. Other tasks run before the scan goes on.
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }
@@ -300,10 +302,13 @@ impl WatchBody {
         }
     }
 
+    /// Ends the watch between two revisions. A client that resumes from the middle of a transaction
+    /// would miss its remaining events.
     fn poll_closing(&mut self, cx: &mut Context<'_>) -> Polled {
         while !self.watcher.is_inside_transaction() {
             let now = Instant::now().into_std();
             let Some(until) = self.contents.hold_until(&self.watcher, now) else {
+                // A feed that has lost its watch may lack the rest of the transaction.
                 let is_fed = self.feed.is_ready() && !self.contents.retired.is_cancelled();
                 if !is_fed && self.contents.may_lack_events(&self.watcher) {
                     return self.expire(INTERRUPTED);
@@ -358,13 +363,16 @@ impl HttpBody for WatchBody {
                 }
                 continue;
             }
+            // The waker is registered before the checks below, so that no change between them is
+            // missed.
             this.watcher.waker.register(cx.waker());
             let is_asked = this
                 .ending
                 .as_mut()
                 .is_some_and(|it| it.as_mut().poll(cx).is_ready());
             if this.contents.is_wrong() {
-                // Otherwise it waits for the new contents, from which its client will list.
+                // Unless the watch must end now, its 410 waits for the new contents, from which its
+                // client will list.
                 if !is_asked && !this.watcher.must_end() {
                     ready!(this.timer.as_mut().poll(cx));
                 }
