@@ -12,13 +12,13 @@ use crate::budget::Budget;
 use crate::cache::Cache;
 
 impl Cache {
-    /// Lets it free an evicted feed at once when the process is short of memory.
+    /// Lets the cache free an evicted feed at once when the process is short of memory.
     #[doc(hidden)]
     pub fn use_memory(&self, memory: &Arc<Memory>) {
         self.shared.memory.get_or_init(|| Arc::clone(memory));
     }
 
-    /// The size of its objects, with an estimate for the feeds that are not loaded.
+    /// The size of all cached objects, with an estimate for the feeds that are not loaded.
     #[doc(hidden)]
     #[must_use]
     pub fn wanted_bytes(&self) -> u64 {
@@ -29,7 +29,7 @@ impl Cache {
             .fold(0, u64::saturating_add)
     }
 
-    /// Sets a memory limit that outlasts new settings. `None` returns to theirs.
+    /// Sets a memory limit that outlasts new settings. With `None`, the settings' limit applies.
     #[doc(hidden)]
     pub fn assign_memory_limit(&self, limit: Option<u64>) {
         let before = std::mem::replace(&mut *self.assigned_limit.lock(), limit);
@@ -49,6 +49,8 @@ impl Cache {
         } else {
             Vec::new()
         };
+        // While a displaced feed has watches, the old limit stays. This runs every second, so the
+        // new limit applies soon after they have been released.
         let mut contents = displaced.iter().filter_map(|feed| feed.contents());
         if !contents.any(|contents| contents.has_lasting_watches()) {
             self.shared.budget.set_limit(limit);
@@ -57,6 +59,7 @@ impl Cache {
         for feed in self.feeds.load().iter() {
             let is_displaced = displaced.iter().any(|other| Arc::ptr_eq(other, feed));
             feed.displaced.store(is_displaced, Ordering::Relaxed);
+            // A higher limit cancels every eviction.
             feed.evicted.fetch_and(!is_raised, Ordering::Relaxed);
         }
     }

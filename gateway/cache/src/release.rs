@@ -27,11 +27,12 @@ const BATCH_PAUSE: Duration = Duration::from_millis(100);
 /// The pause grows by this multiple of the slowest apiserver's response time.
 const LATENCY_FACTOR: u32 = 4;
 
-/// What an error or a 429 counts as.
+/// The least response time that an error or a 429 counts as.
 const FAILED_LATENCY: Duration = Duration::from_secs(1);
 
 impl Feed {
-    /// Whether it must give way to a lower memory limit, or to growth. It then takes no new reads.
+    /// Whether the feed must give way to a lower memory limit, or to the growth of objects. It then
+    /// takes no new reads.
     pub(crate) fn is_displaced(&self) -> bool {
         self.displaced.load(Ordering::Relaxed) || self.is_evicted()
     }
@@ -40,7 +41,9 @@ impl Feed {
         self.evicted.load(Ordering::Relaxed)
     }
 
-    /// Starts or continues the release of its watches. False if its objects must go now.
+    /// Marks the feed as evicted, which starts or continues the release of its watches. Returns
+    /// false if its objects must be freed now: the process is short of memory, or no watch is left
+    /// to release.
     pub(crate) fn evict_gradually(&self) -> bool {
         self.evicted.store(true, Ordering::Relaxed);
         self.shared.release_wanted.notify_one();
@@ -58,11 +61,13 @@ impl Feed {
         is_withdrawn && self.has_watches()
     }
 
-    /// Returns how many watches it has ended. `serve::reauthorize` explains those of Secrets.
+    /// Ends up to `count_max` watches, and returns their number. `None` if no watch can be due.
     fn release(&self, count_max: usize) -> Option<usize> {
         if self.is_releasing() {
             return Some(self.contents()?.end_some_watches(count_max, |_| true));
         }
+        // A watch of Secrets that only a new request can authorize must end once the feed has
+        // reconnected; see `serve::reauthorize`.
         let resumptions =
             (self.key.is_core("secrets") && self.is_ready()).then(|| self.resumptions())?;
         let is_due = |it: &Watcher| it.resumptions_max.load(Ordering::Relaxed) < resumptions;
@@ -71,7 +76,8 @@ impl Feed {
 }
 
 impl Cache {
-    /// Returns whether it has ended any watch.
+    /// Ends up to [`BATCH_WATCHES`] watches of all feeds together. Returns whether it has ended
+    /// any.
     fn release_batch(&self) -> bool {
         let mut ended = 0;
         for feed in self.feeds.load().iter() {
@@ -86,9 +92,13 @@ pub(crate) async fn release_watches(shared: &Shared) {
     loop {
         shared.release_wanted.notified().await;
         while Weak::upgrade(&shared.cache).is_some_and(|cache| cache.release_batch()) {
+            // The clients first get time to resume at the apiservers, so that the latency below
+            // includes their load.
             sleep(BATCH_PAUSE).await;
             sleep(slowest_latency(&*shared.cluster).await * LATENCY_FACTOR).await;
-            // Further watches would only get 429.
+            // At the limit of upstream connections for watches, released watches would only get
+            // 429. The pools report that limit for the whole process, until a minute after their
+            // last rejection.
             while bounds::reached().contains_key(&Bound::ForwardedWatches) {
                 sleep(FAILED_LATENCY).await;
             }
@@ -96,7 +106,8 @@ pub(crate) async fn release_watches(shared: &Shared) {
     }
 }
 
-/// How long a trivial request waits behind the last batch.
+/// How long a trivial request takes at the slowest apiserver, which shows the load of the last
+/// batch.
 async fn slowest_latency(cluster: &dyn Upstream) -> Duration {
     let endpoints = cluster.serving_endpoints();
     let requests = endpoints.iter().map(|endpoint| latency(cluster, endpoint));

@@ -388,6 +388,8 @@ impl Barrier {
                 .usable_endpoints()
                 .iter()
                 .any(|it| *it != own);
+            // Without another apiserver, a new watch is worth trying only if the feed has made no
+            // progress during the check.
             let moves = has_other || contents.revision() == cached;
             self.is_stalled.store(moves, Ordering::Relaxed);
             // A new watch has not helped, and no webhook can be the cause.

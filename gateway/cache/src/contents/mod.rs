@@ -232,6 +232,8 @@ impl Contents {
         {
             let state = &mut *self.state.write();
             let continued = state.newest.as_ref().filter(|it| it.revision == revision);
+            // A resumed upstream watch repeats the last transaction, so an event that the objects
+            // already show is skipped.
             if state.is_retired || (continued.is_some() && state.shows(&object, is_deleted)) {
                 return Ok(());
             }
@@ -326,6 +328,7 @@ impl Contents {
             .drain(..)
             .partition(|(revision, _)| is_kept(*revision));
         *rewound = kept;
+        // The locks are released first, because freeing the old trees can take a while.
         drop((rewound, state, dropped));
         self.blocks.sweep(raw_bytes, now);
     }
@@ -465,6 +468,7 @@ impl Contents {
         if newer.len() == 0 {
             return Some(snapshot);
         }
+        // The index describes the current objects, so it does not apply to an older revision.
         snapshot.candidates = None;
         if let Some((_, objects)) = self.rewound.lock().iter().find(|(at, _)| *at == revision) {
             snapshot.objects = objects.clone();
@@ -472,6 +476,7 @@ impl Contents {
         }
         let newer: Vec<Change> = (newer.len() <= UNDO_MAX).then(|| newer.cloned().collect())?;
         drop(state);
+        // The newer changes are undone on a copy, newest first, without the lock.
         for change in newer.into_iter().rev() {
             match (change.old, change.new) {
                 (Some(old), _) => snapshot.objects.insert(Arc::clone(&old.key), old),
@@ -503,6 +508,7 @@ impl Contents {
             WatchStart::Above(revision) => revision,
             _ => 0,
         };
+        // A watcher without pending changes gets no position, so that the ring cannot overtake it.
         let position = position.filter(|it| *it < state.ring.next_position());
         state.expose();
         let watcher = state.watchers.add(selector, position, seen);

@@ -77,7 +77,7 @@ impl State {
 #[derive(Default)]
 pub(crate) struct ConcurrentReads(Mutex<State>);
 
-/// One read. It leaves when it is dropped, or when the body that it watches ends.
+/// One read. It stops counting when it is dropped, or when the body that it observes ends.
 pub(crate) struct CountedRead {
     concurrent: Arc<ConcurrentReads>,
     id: u64,

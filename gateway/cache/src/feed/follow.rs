@@ -36,6 +36,7 @@ pub(super) async fn follow(
 ) -> Stop {
     let mut on_start = None;
     let mut pause = PAUSE_MIN;
+    // The endpoint that the next round tries first, because it is known to have the history.
     let mut keep = Some(listed_at);
     'rounds: loop {
         barrier.skip_unchanged(contents);
@@ -59,7 +60,8 @@ pub(super) async fn follow(
             on_start = Some(resumed);
             let lasted = clock::since(began);
             let error = match result {
-                // Its timeout. The same apiserver is the surest to have the history.
+                // The watch has reached its timeout. The same apiserver is the surest to have the
+                // history.
                 Ok(()) if lasted.as_secs() + 5 >= WATCH_SECONDS => {
                     keep = Some(endpoint);
                     on_start = None;
@@ -71,6 +73,8 @@ pub(super) async fn follow(
                 Err(stop) => return stop,
             };
             feed.disconnected(error.as_ref());
+            // This watch has worked for a while, so its end is no failure of this round. A new
+            // round starts without a pause.
             if lasted > PAUSE_MAX && feed.was_connected_since(began) {
                 pause = PAUSE_MIN;
                 continue 'rounds;
@@ -80,6 +84,8 @@ pub(super) async fn follow(
             }
             let state = EndpointState::of(&*feed.shared.cluster, &endpoint).await;
             let action = ResumeAction::of(error.as_ref(), state);
+            // A 403 or 404 from an apiserver that is starting or on standby says nothing about the
+            // resource, so the status must not report it as the cause.
             if action < ResumeAction::Refused
                 && matches!(error, Some(SourceError::Forbidden | SourceError::NotFound))
             {
@@ -94,6 +100,7 @@ pub(super) async fn follow(
         match (verdict, cause) {
             // The 410 was for an older revision.
             (ResumeAction::Relist, _) if contents.resume_revision() > revision => {}
+            // The metastore has moved the feed to a newer revision, from which it may still resume.
             (ResumeAction::Relist, _) if barrier.skip_unchanged(contents) => {}
             (ResumeAction::Relist | ResumeAction::Refused, Some(error)) => return error.into(),
             _ => {}
@@ -104,11 +111,11 @@ pub(super) async fn follow(
     }
 }
 
-/// What better apiservers have just answered.
+/// The responses of the apiservers that were tried earlier in this round.
 struct EarlierAttempts {
-    /// The revision for which one has sent a 410.
+    /// The revision for which one of them has sent a 410.
     expired: Option<u64>,
-    /// The best of them, if it has failed.
+    /// The preferred apiserver, if the watch has failed there.
     missed: Option<Arc<str>>,
 }
 

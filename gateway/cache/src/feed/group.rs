@@ -74,6 +74,8 @@ impl Feed {
         let is_omitted = |it: &Arc<str>| working.contains(it) && !endpoints.contains(it);
         let omitted = current.clone().filter(is_omitted);
         endpoints.extend(omitted);
+        // Working apiservers come first. Among them, those at which no member fell behind come
+        // before the others, and the group's current one wins a tie.
         endpoints.sort_by_cached_key(|endpoint| {
             let avoided = members.iter().filter_map(|it| it.avoided_since(endpoint));
             let is_other = current.as_ref() != Some(endpoint);
@@ -83,7 +85,7 @@ impl Feed {
         endpoints
     }
 
-    /// Where it belongs, if it is in the group.
+    /// The group's apiserver, if this feed is in the group.
     pub(super) fn group_endpoint(&self) -> Option<Arc<str>> {
         let ranked = self.key.is_grouped().then(|| self.ranked_endpoints());
         ranked?.into_iter().next()

@@ -453,6 +453,8 @@ impl Feed {
                         .relists
                         .fetch_add(is_relist.into(), Ordering::Relaxed);
                     let stop = self.serve(loaded).await;
+                    // Only contents that have lasted reset the pause, so that a feed which fails
+                    // right after each list still backs off.
                     if clock::since(began) > RETRY_MAX {
                         pause = Duration::ZERO;
                     }
@@ -487,7 +489,8 @@ impl Feed {
             });
             match stop {
                 Stop::Source(SourceError::NotFound) if has_loaded => return,
-                // Discovery can lag behind a new CRD. The pause also slows down whoever restarts it.
+                // Discovery can lag behind a new CRD, so the feed stops only after several attempts.
+                // They also slow down a client whose reads keep restarting the feed.
                 Stop::Source(SourceError::NotFound) if pause > Duration::from_secs(4) => return,
                 Stop::TooLarge(_) => self.wait_for_memory(pause).await,
                 Stop::Redefined => sleep(pause.max(REDEFINED_PAUSE)).await,
@@ -557,6 +560,8 @@ impl Feed {
             });
         }
         let gap = match stop {
+            // These contents were right, so the watch of an unchanged object can go on after the
+            // next list.
             Stop::Source(SourceError::Expired) => Gap::after(&contents, &self.shared.budget).await,
             _ => None,
         };

@@ -39,7 +39,8 @@ impl Feed {
         }
     }
 
-    /// If its list has been making progress at or after `since`, when it stops counting as that.
+    /// Until when a watch that arrived at `since` may wait for the feed's list. `None` unless the
+    /// list has been making progress at or after that time.
     pub(crate) fn load_deadline(&self, since: Instant) -> Option<Instant> {
         let progress = (*self.load_progress.lock())?;
         let link = self.link.borrow();

@@ -352,6 +352,8 @@ impl Pages<'_> {
         let page_bytes = (self.bytes_read / PAGE_SHARE).clamp(self.bytes_min, *PAGE_BYTES.end());
         let count = page.list.items.len();
         let fitting = |bytes: usize| bytes * count / page.bytes.max(1);
+        // The next page aims at `page_bytes` and at least ten items. It leaves half of the permit
+        // free, because its objects may be larger than this page's.
         let items = fitting(page_bytes).max(10).min(fitting(permit.bytes / 2));
         self.limit = items.clamp(1, PAGE_ITEMS_MAX.min(self.limit * PAGE_GROWTH_MAX));
         Ok(Some(page.list.try_into()?))

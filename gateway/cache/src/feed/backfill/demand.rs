@@ -24,7 +24,7 @@ struct Postponed {
 #[derive(Default)]
 struct State {
     wanted: BTreeSet<u64>,
-    /// The newest revision with each kind of failure, which older ones share.
+    /// For each kind of failure, the newest revision that had it. Older ones would fail alike.
     expired: u64,
     failed: u64,
     postponed: Option<Postponed>,
@@ -91,6 +91,7 @@ impl Demand {
     /// Records the result of an attempt.
     pub(super) fn settle(&self, revision: u64, result: Result<(), Failure>, now: Instant) {
         let state = &mut *self.state.lock();
+        // A success also covers all newer revisions, and a failure all older ones.
         match result {
             Ok(()) => state.wanted.retain(|wanted| *wanted < revision),
             Err(Failure::Expired) => state.expired = state.expired.max(revision),

@@ -25,40 +25,46 @@ use expiries::SentExpiries;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum History {
     Complete,
-    /// An apiserver may have them.
+    /// The cache lacks them, and can request them from an apiserver.
     Missing,
-    /// Every apiserver has answered a watch from there with a 410.
+    /// Every apiserver has responded with a 410 to a watch from that revision.
     Expired,
     /// The cache cannot get them, although an apiserver may have them.
     Unavailable,
 }
 
-/// Over all apiservers, the least one counts.
+/// Why an apiserver could not extend the history. If the apiservers fail differently, the variant
+/// that is declared first applies, so a revision is `Expired` only if it has expired at all of
+/// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Failure {
+    /// A later attempt may succeed.
     Temporary,
     /// etcd has compacted the objects' earlier states, or the events do not fit in memory.
     Permanent,
+    /// The apiserver has responded to the watch with a 410.
     Expired,
 }
 
+/// The old revisions that a feed's watches want, and the results of fetching them.
 #[derive(Default)]
 pub(crate) struct Backfill {
     demand: Demand,
     pub(crate) sent_expiries: SentExpiries,
-    /// The watches that the feed could not continue.
+    /// When the last watches arrived that resume from before the history. It detects a burst.
     pub(crate) misses: Arrivals,
     progressed: Arc<Notify>,
 }
 
 impl Backfill {
-    /// Forgets what it has learned about the previous contents.
+    /// Forgets the requests and results for the previous contents.
     pub(super) fn reset(&self) {
         self.demand.reset();
         self.sent_expiries.clear();
     }
 
-    /// Only for a watch that has been authorized, or a node's that waits for the pods.
+    /// Asks for the events above `revision`. Call this only for a watch that has been authorized,
+    /// or for a node's watch that waits for the pods to load.
     pub(crate) fn request(&self, revision: u64) {
         self.demand.add(revision);
     }
@@ -74,10 +80,13 @@ impl Backfill {
 }
 
 impl Feed {
+    /// Whether `contents` have, or can get, every event above the revision `seen`.
     pub(crate) fn history_above(&self, contents: &Contents, seen: u64) -> History {
         if seen >= contents.oldest_revision() {
             return History::Complete;
         }
+        // Missed events cannot correct a client that may hold wrong objects, and no apiserver has
+        // the events of a gap.
         let wrong = self.previous.lock().wrong;
         let may_be_wrong = wrong.is_some_and(|wrong| seen <= wrong.last_revision);
         if may_be_wrong || self.gap_after(seen).is_some() || contents.retired.is_cancelled() {
@@ -93,6 +102,7 @@ impl Feed {
     /// Requests the events that an authorized watch needs, and waits for the result.
     pub(crate) async fn fill_back(&self, contents: &Contents, seen: u64) {
         loop {
+            // This subscribes before the check, so that it misses no result in between.
             let progressed = self.backfill.progressed();
             if self.history_above(contents, seen) != History::Missing {
                 return;
@@ -115,7 +125,8 @@ pub(super) async fn run(feed: &Feed, contents: &Contents) -> Infallible {
             Some(demand.next().await)
         };
         let Some(revision) = revision else {
-            // A quiet relayed watch repeats its request only when it is woken.
+            // The pause after a temporary failure is over. A quiet relayed watch repeats its
+            // request only when it is woken.
             is_postponed = false;
             feed.backfill.note_progress();
             continue;
