@@ -355,7 +355,7 @@ impl<'a> Follower<'a> {
             }
         };
         let revision = revision_of(&object.metadata().resource_version)?;
-        // The other watch was faster.
+        // The long watch and the watch of a proof carry the same events, and the other was faster.
         if revision < self.revision() {
             return Ok(());
         }
@@ -417,6 +417,7 @@ impl<'a> Follower<'a> {
         if self.revision() < current {
             return Err(Stop::Behind);
         }
+        // The proof covers only the writes that were acknowledged before its probe was sent.
         self.kind.progress.lock().proven_at = Some(began);
         *self.kind.error.lock() = None;
         self.rbac.proven.notify_waiters();

@@ -20,12 +20,12 @@ const USUAL_WAIT: Duration = Duration::from_secs(30);
 /// While the apiservers start, they refuse nodes until they have loaded the pods.
 const STARTING_WAIT: Duration = Duration::from_secs(60);
 
-/// Only the few watches that have a review's permit poll.
+/// Polling is cheap, because only the few watches that have a permit for a review do it.
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
 impl Access {
-    /// Gives up at the deadline of a watch that began to wait at `since`. Each page of pods
-    /// or of its own `feed` moves it.
+    /// Runs `wait` until the deadline of a watch that began to wait at `since`, and returns `None`
+    /// after that. Each page of the pods or of its own `feed` extends the deadline.
     pub(crate) async fn hold<T>(
         &self,
         request: &AccessRequest,
@@ -47,6 +47,7 @@ impl Access {
             if let Ok(result) = timeout_at(deadline().into(), &mut wait).await {
                 return Some(result);
             }
+            // A page may have extended the deadline during the wait.
             if deadline() <= clock::now() {
                 return None;
             }

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-/// Prompt apiservers complete thousands a second with so many at once.
+/// With this many reviews at once, fast apiservers complete thousands a second.
 const REVIEWS_MAX: usize = 32;
 
 /// Still enough to keep a busy apiserver at work.
@@ -52,6 +52,7 @@ impl ReviewPermit<'_> {
         let has_queued = took > limit.fastest + QUEUED_AFTER;
         if has_queued && limit.permits > REVIEWS_MIN {
             limit.permits -= 1;
+            // A permit that is not returned shrinks the semaphore by one.
             self.permit.forget();
         } else if !has_queued && limit.permits < REVIEWS_MAX {
             limit.permits += 1;
@@ -69,7 +70,8 @@ impl ReviewLimiter {
         }
     }
 
-    /// One that admits fewer reviews while they queue at the apiservers. Callers limit the wait.
+    /// A limiter that admits fewer reviews while they queue at the apiservers. Callers limit the
+    /// wait.
     pub(super) fn adaptive() -> Self {
         let limit = Limit {
             permits: REVIEWS_MAX,

@@ -1,7 +1,7 @@
 //! Authorizes cached reads: locally where the policy permits that, and otherwise with
 //! `SubjectAccessReview`s, whose results it remembers briefly.
 //!
-//! Only a yes has an effect. Every other read is forwarded, so a denial is the apiserver's own.
+//! Only an allowed read is served. Every other is forwarded, so a denial is the apiserver's own.
 
 mod authorizers;
 mod compare;
@@ -49,10 +49,12 @@ pub(crate) use compare::{Agreement, Suspects};
 pub use local::AuthorizationStatus;
 pub(crate) use node::node_name;
 
-/// From the start of a review. It leaves the apiserver two seconds to learn of a revocation.
+/// How long a review allows a read, counted from its start. That leaves the apiserver two seconds
+/// to learn of a revocation.
 const ALLOWED_FOR: Duration = Duration::from_secs(8);
 
-/// Only so that a denied client's loop does not double its load.
+/// A denial or a failed review is remembered only so that a client that retries in a loop does not
+/// cause a review for each request.
 const DENIED_FOR: Duration = Duration::from_secs(1);
 
 /// A result is kept this long after its last use, for a later outage.
@@ -61,7 +63,7 @@ const KEEP_UNUSED_FOR: Duration = Duration::from_secs(600);
 /// About 50,000 results.
 const BYTES_MAX: usize = 32 << 20;
 
-/// With `staleFor`, a yes of this age is renewed, within this many reviews a second.
+/// With `staleFor`, a permission of this age is renewed, within this many reviews a second.
 const RENEW_AFTER: Duration = Duration::from_secs(5);
 const RENEWALS_PER_SECOND: usize = 100;
 
@@ -78,7 +80,7 @@ const OUTAGE_NOTICED_WITHIN: Duration = Duration::from_secs(30);
 pub(crate) enum Decision {
     Allowed,
     Denied,
-    /// No apiserver answered the review, so the caller may well have the right.
+    /// No apiserver responded to the review, so the caller may well have the right.
     Failed,
 }
 
@@ -172,7 +174,7 @@ struct Refused {
 
 #[derive(Clone, Copy, Default)]
 struct Results {
-    /// When the review began that last allowed it. A later no clears it.
+    /// When the review began that last allowed the read. A later denial clears it.
     allowed: Option<Instant>,
     /// Set if the last review did not allow the read.
     refused: Option<Refused>,
@@ -200,7 +202,7 @@ impl Entry {
 pub(crate) struct Access {
     cache: Weak<Cache>,
     entries: moka::future::Cache<Arc<AccessRequest>, Arc<Entry>, foldhash::quality::RandomState>,
-    /// When the newest review began that an apiserver answered.
+    /// When the newest review began that got a response.
     last_response: Mutex<Option<Instant>>,
     local: ArcSwapOption<Local>,
     /// For watches that resume, and for reads whose proof of the roles is late.
@@ -283,14 +285,14 @@ impl Access {
         local.as_ref().is_some_and(|it| it.allows(request))
     }
 
-    /// Whether [`Access::decide`] would say yes without a review. It never waits.
+    /// Whether [`Access::decide`] would allow the read without a review. It never waits.
     /// A pod's grant does not count: a kubelet's first watch of a Secret has no time to join a burst.
     pub(crate) fn is_allowed_now(&self, request: &Arc<AccessRequest>) -> bool {
         let allows = |local: &Local| !local.depends_on_pod(request) && local.allows(request);
         self.local.load().as_deref().is_some_and(allows) || self.is_allowed_by_review(request)
     }
 
-    /// Whether the read is allowed without waiting. A yes counts as its decision.
+    /// Whether the read is allowed without waiting. If so, that counts as its decision.
     pub(crate) fn decide_at_once(&self, request: &Arc<AccessRequest>) -> bool {
         let is_local = self.allows_locally(request);
         if is_local {
@@ -321,6 +323,7 @@ impl Access {
             return decision;
         }
         let _reviewing = entry.reviewing.lock().await;
+        // An equal read may have been reviewed while this one waited for the lock.
         if let Some(decision) = entry.current(clock::now()) {
             return decision;
         }
@@ -347,7 +350,8 @@ impl Access {
             }
             let decision = entry.current(clock::now()).unwrap_or(Decision::Failed);
             if decision == Decision::Denied && is_resumed && self.awaits_apiservers(request) {
-                // It keeps its permit, because the next review would be refused too.
+                // A starting apiserver refuses a node until it has loaded its pods. The watch keeps
+                // its permit during the pause, because the next watch would be refused too.
                 sleep(DENIED_FOR).await;
                 continue;
             }
@@ -367,8 +371,9 @@ impl Access {
         Box::pin(self.entries.get_with_by_ref(request, new)).await
     }
 
-    /// Records a yes that ends now, so that [`Access::renew`] takes the read up. A pod's grant alone
-    /// would be lost with the feed of pods, which can happen just before an outage.
+    /// Records a permission that expires now, so that [`Access::renew`] starts to review the read.
+    /// A pod's grant alone would be lost with the feed of pods, which can happen just before an
+    /// outage.
     pub(crate) async fn keep_for_outage(&self, request: &Arc<AccessRequest>) {
         let expired = clock::now().checked_sub(ALLOWED_FOR);
         let entry = self.entry(request).await;
@@ -392,14 +397,16 @@ impl Access {
         let is_volume = is_resumed && request.is_of_volume();
         let local = self.local.load_full();
         let admission = match local.filter(|local| local.depends_on_proof(request)) {
+            // Only a proof of the roles is missing, so the read waits for that or for a permit.
             Some(local) => self.burst_reviews.admit(local.await_allowed(request)).await,
             None if is_volume => {
                 let admission = self.volume_reviews.admit(pending()).await;
-                // With the permit, so that the other watches wake one by one behind it.
+                // The watch waits with its permit, so that the others wake one by one behind it.
                 self.wait_for_pods().await;
                 admission
             }
             None if is_resumed => self.burst_reviews.admit(pending()).await,
+            // Any other read is reviewed at once, without a permit.
             None => return ControlFlow::Continue(None),
         };
         match admission {
@@ -416,12 +423,15 @@ impl Access {
         }
     }
 
-    /// Whether a yes was valid when the apiservers stopped answering.
+    /// Whether the read was allowed when the apiservers stopped responding.
     pub(crate) async fn allowed_before_outage(
         &self,
         request: &Arc<AccessRequest>,
         noticed: Instant,
     ) -> bool {
+        // The start of an outage is not known exactly. The permission must have been valid at the
+        // last review that got a response, and not have expired long before the feed noticed the
+        // outage.
         let was_valid = |until: Instant| {
             Some(until) >= *self.last_response.lock() && until + OUTAGE_NOTICED_WITHIN >= noticed
         };
@@ -452,11 +462,13 @@ impl Access {
             (age >= RENEW_AFTER && !is_local(&request)).then_some((age, request, entry))
         });
         let mut due: Vec<_> = due.collect();
-        // Beyond the budget, the same ones stay current instead of none.
+        // The newest permissions go first. If there are too many to renew, the same ones then stay
+        // current, instead of all expiring in turn.
         due.sort_unstable_by_key(|(age, ..)| *age);
         due.truncate(RENEWALS_PER_SECOND);
         let renewals = futures_util::stream::iter(due);
         let renewals = renewals.for_each_concurrent(8, |(_, request, entry)| async move {
+            // If the lock is taken, a read is having this request reviewed already.
             if let Ok(_reviewing) = entry.reviewing.try_lock() {
                 self.review(cluster, None, &request, &entry).await;
             }
@@ -495,6 +507,7 @@ impl Access {
             }
         };
         let mut results = entry.results.lock();
+        // A failed review keeps the earlier permission, which an outage may still need.
         if let Some(is_allowed) = allowed {
             results.allowed = is_allowed.then_some(began);
             let mut last_response = self.last_response.lock();

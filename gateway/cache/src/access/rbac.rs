@@ -10,7 +10,8 @@ use tokio::sync::Notify;
 use super::AccessRequest;
 use crate::object::parse_revision;
 
-/// From the start of a proof, so that a revoked right stops new reads within ten seconds.
+/// How long a proof is valid, counted from its start. A revoked right then stops new reads within
+/// ten seconds.
 pub(super) const PROOF_VALID_FOR: Duration = Duration::from_secs(9);
 
 /// A proof costs about as much as this many reviews, so fewer decisions get none.
@@ -150,6 +151,7 @@ impl Rbac {
                 roles
             },
         ];
+        // An unreadable version counts as the newest, so the permission is never proven.
         let versions =
             [binding, role].map(|it| parse_revision(&it.resource_version).unwrap_or(u64::MAX));
         let [first, second] = kinds.map(|it| *it.progress.lock());

@@ -61,6 +61,7 @@ impl Trust {
     /// Every decision between two samples is equally likely to be the next one.
     pub(super) fn note_decision(&mut self, request: &Arc<AccessRequest>) {
         self.decisions += 1;
+        // This is reservoir sampling: the nth decision replaces the sample with a chance of 1 in n.
         let draw = self.random.hash_one((self.samples, self.decisions));
         if draw.is_multiple_of(self.decisions) {
             self.sample = Some(Arc::clone(request));

@@ -154,6 +154,8 @@ impl Local {
             trust.note_decision(request);
         }
         drop(trust);
+        // A use counts even if the proof has expired, because uses are what requests the next
+        // proof.
         if let Some(permission) = basis.permission() {
             permission.note_use();
         }
@@ -186,6 +188,7 @@ impl Local {
     /// Waits until [`Local::allows`] returns true, which may never happen.
     pub(super) async fn await_allowed(&self, request: &Arc<AccessRequest>) {
         loop {
+            // This subscribes before the check, so that it misses no proof in between.
             let proven = self.rbac.proven.notified();
             if self.allows(request) {
                 return;

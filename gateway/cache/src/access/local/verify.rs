@@ -28,7 +28,8 @@ const PROOF_POLL: Duration = Duration::from_millis(250);
 impl Local {
     /// Compares the result of any review with the local decision.
     pub(in crate::access) fn compare(&self, request: &Arc<AccessRequest>, verdict: Verdict) {
-        // No lag explains this, because Node and RBAC never deny.
+        // Node and RBAC never deny, so this is no lag of the copy: the apiserver has another
+        // authorizer.
         if verdict == Verdict::Denied {
             self.fall_back(Fallback::Denied(describe(request)));
             return self.stop();
