@@ -1,7 +1,7 @@
 //! Applies a cache's memory limit, which comes from its settings or is assigned by the gateway.
 //!
-//! A higher limit applies at once. A lower one waits until the feeds that it displaces have released
-//! their watches; see `release`.
+//! A higher limit applies at once. A lower one waits until the feeds that it displaces have
+//! released their watches; see `release`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -453,8 +453,8 @@ impl Feed {
                         .relists
                         .fetch_add(is_relist.into(), Ordering::Relaxed);
                     let stop = self.serve(loaded).await;
-                    // Only contents that have lasted reset the pause, so that a feed which fails
-                    // right after each list still backs off.
+                    // A successful list resets the pause only if its contents last, so that a feed
+                    // that fails right after each list still backs off.
                     if clock::since(began) > RETRY_MAX {
                         pause = Duration::ZERO;
                     }
@@ -489,8 +489,8 @@ impl Feed {
             });
             match stop {
                 Stop::Source(SourceError::NotFound) if has_loaded => return,
-                // Discovery can lag behind a new CRD, so the feed stops only after several attempts.
-                // They also slow down a client whose reads keep restarting the feed.
+                // Discovery can lag behind a new CRD, so the feed stops only after several
+                // attempts. They also slow down a client whose reads keep restarting the feed.
                 Stop::Source(SourceError::NotFound) if pause > Duration::from_secs(4) => return,
                 Stop::TooLarge(_) => self.wait_for_memory(pause).await,
                 Stop::Redefined => sleep(pause.max(REDEFINED_PAUSE)).await,

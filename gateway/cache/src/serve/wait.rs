@@ -107,8 +107,8 @@ impl Attempt<'_> {
         let now = clock::now();
         let may_join_wave = is_counted && link.phase == Phase::Ready && self.gains_from_wave();
         if may_join_wave && feed.concurrent_reads.join_wave(caller, now) {
-            // The watch is not counted as concurrent. Otherwise the waiting watches of the wave would
-            // turn other reads into a burst.
+            // The watch is not counted as concurrent. Otherwise the waiting watches of the wave
+            // would turn other reads into a burst.
             return (Wait::InBurst, None);
         }
         let reads = &feed.concurrent_reads;
