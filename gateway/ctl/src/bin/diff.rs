@@ -4,13 +4,14 @@ use std::fmt::Write as _;
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
+use sluice_kube::fields::is_terminating;
 
 use super::batch::Key;
 use super::compare::{Change, changes};
 use super::identity::{self, Verdict};
 use super::kinds::Choices;
 use super::plan::{self, Plan, Step};
-use super::prepare::{Skip, is_terminating};
+use super::prepare::Skip;
 use super::session::Session;
 use super::step::CONCURRENCY;
 use super::{BinError, Selection, batch, helm};

@@ -1,13 +1,13 @@
 //! What a restore does about an object that has the saved one's name.
 
 use serde_json::Value;
-use sluice_kube::fields::{items, strings, text};
+use sluice_kube::fields::{is_terminating, items, strings, text};
 
 use super::batch::Entry;
 use super::compare::{Change, changes};
 use super::owners::adoption;
 use super::plan::{ACCOUNT, CLAIM, SECRET, Step};
-use super::prepare::{self, Skip, is_controlled, is_terminating};
+use super::prepare::{self, Skip, is_controlled};
 use super::report::{Failure, Note, RestoreOutcome};
 use super::step::{Run, State, uid};
 use super::{helm, service};

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
-use sluice_kube::fields::strings;
+use sluice_kube::fields::{is_terminating, strings};
 
 use super::batch::{Entry, Key};
 use super::plan::{CRD, NAMESPACE, Plan, Step, is_custom};
-use super::prepare::{Skip, is_terminating};
+use super::prepare::Skip;
 use super::references::POD_SPECS;
 use super::report::{Failure, Item, Report, RestoreOutcome};
 use super::session::Session;

@@ -16,11 +16,11 @@ use flate2::write::GzEncoder;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 use sluice_core::net::dns_names::is_subdomain;
-use sluice_kube::fields::{items, text};
+use sluice_kube::fields::{is_terminating, items, text};
 use sluice_kube::{METADATA_LIST, Request, Resource};
 
 use super::plan::Plan;
-use super::prepare::{is_terminating, remove, set};
+use super::prepare::{remove, set};
 use super::report::{Note, Report};
 use super::session::Session;
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
-use sluice_kube::fields::{items, text};
+use sluice_kube::fields::{is_terminating, items, text};
 use sluice_kube::{
     ApiGroup, ApiResource, Error, METADATA_LIST, Malformed, Path, Request, Resource,
     is_metrics_group,
@@ -110,7 +110,7 @@ impl Run<'_> {
                 .get(resource.object(namespace, &key.name))
                 .await?;
             uid = owner
-                .filter(|it| it.pointer("/metadata/deletionTimestamp").is_none())
+                .filter(|it| !is_terminating(it))
                 .map(|it| text(&it, "/metadata/uid").to_owned());
         }
         self.lookups.borrow_mut().insert(key, uid.clone());
@@ -237,7 +237,7 @@ pub(super) fn adoption(object: &Value, uids: &HashMap<String, &str>) -> Option<V
             set(reference, "", "uid", *uid);
         }
     }
-    let is_needed = new != old && object.pointer("/metadata/deletionTimestamp").is_none();
+    let is_needed = new != old && !is_terminating(object);
     let version = text(object, "/metadata/resourceVersion");
     is_needed.then(|| json!({"metadata": {"resourceVersion": version, "ownerReferences": new}}))
 }

@@ -92,11 +92,6 @@ pub(super) fn is_controlled(object: &Value) -> bool {
     references.any(|it| it.get("controller") == Some(&Value::Bool(true)))
 }
 
-/// Whether the object has a `deletionTimestamp`, even one that is null or empty.
-pub(super) fn is_terminating(object: &Value) -> bool {
-    object.pointer("/metadata/deletionTimestamp").is_some()
-}
-
 /// Removes fields from the map at a JSON pointer, and returns whether there were any.
 pub(super) fn remove(object: &mut Value, pointer: &str, fields: &[&str]) -> bool {
     let Some(map) = object.pointer_mut(pointer).and_then(Value::as_object_mut) else {

@@ -8,11 +8,11 @@ use std::ops::Range;
 
 use serde_json::Value;
 use sluice_kube::Resource;
-use sluice_kube::fields::text;
+use sluice_kube::fields::{is_terminating, text};
 
 use super::batch::{Entry, Key};
 use super::plan::{DEPLOYMENT, REPLICA_SET, REVISION, STATEFUL_SET, Step};
-use super::prepare::{is_controlled, is_terminating, remove, set};
+use super::prepare::{is_controlled, remove, set};
 use super::report::{Failure, Note, RestoreOutcome};
 use super::step::{Run, is_unfinished};
 

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
-use sluice_kube::fields::{items, text};
+use sluice_kube::fields::{is_terminating, items, text};
 
 use super::batch::Key;
 use super::plan::{DEPLOYMENT, Plan, REPLICA_SET, STATEFUL_SET, Step};
-use super::prepare::{Skip, is_terminating};
+use super::prepare::Skip;
 use super::report::{Item, Note, Report, RestoreOutcome};
 use super::rollout::{has_pods, has_replicas};
 use super::session::Session;

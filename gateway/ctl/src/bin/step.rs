@@ -8,13 +8,13 @@ use serde_json::{Value, json};
 use sluice_bin::status::has_condition;
 use sluice_core::identity::service_account;
 use sluice_kube::Error;
-use sluice_kube::fields::{items, text};
+use sluice_kube::fields::{is_terminating, items, text};
 
 use super::batch::Entry;
 use super::dry_run::Permissions;
 use super::owners::{Lookups, RenewedUid};
 use super::plan::{CLAIM, CRD, NAMESPACE, Plan, REPLICA_SET, SERVICE, Step, VOLUME, is_custom};
-use super::prepare::{self, Skip, is_terminating, set};
+use super::prepare::{self, Skip, set};
 use super::report::{Failure, Item, Note, Report, RestoreOutcome};
 use super::session::{MANAGER, Rejection, Session, is_conflict};
 use super::{helm, rollout, service};

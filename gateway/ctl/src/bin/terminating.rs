@@ -8,7 +8,7 @@ use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
-use sluice_kube::fields::{items, text};
+use sluice_kube::fields::{is_terminating, items, text};
 use sluice_kube::{
     ApiGroup, ApiResource, Error, METADATA_LIST, Path, Request, Resource, is_metrics_group,
 };
@@ -19,7 +19,6 @@ use super::dependents::Dependents;
 use super::finalizers::{Pending, removal_command, starts_workload, to_create};
 use super::owners::PAGE_ITEMS;
 use super::plan::{Plan, is_custom};
-use super::prepare::is_terminating;
 use super::report::{Failure, Report};
 use super::session::Session;
 use super::step::{CONCURRENCY, uid};

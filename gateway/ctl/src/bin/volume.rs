@@ -6,11 +6,11 @@
 use serde_json::{Value, json};
 use sluice_bin::volumes::{POLICY_ANNOTATION, RETAINED_LABEL, release_patch};
 use sluice_kube::Resource;
-use sluice_kube::fields::text;
+use sluice_kube::fields::{is_terminating, text};
 
 use super::batch::{Entry, Key};
 use super::plan::{CLAIM, Step, VOLUME};
-use super::prepare::{is_terminating, remove};
+use super::prepare::remove;
 use super::report::{Failure, Note, RestoreOutcome};
 use super::session::is_conflict;
 use super::step::{ATTEMPTS_MAX, Run};
