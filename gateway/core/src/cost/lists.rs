@@ -191,10 +191,11 @@ impl CostModel {
         now: Instant,
     ) -> ListCost {
         let resource = (cluster, info.group(), info.resource());
-        let selectors = (info.label_selector(), info.field_selector());
+        let labels = info.label_selector();
+        let fields = info.field_selector();
         let page = info.limit().filter(|_| !shape.is_unpaged);
-        let kind = (selectors.0.is_empty(), selectors.1.is_empty());
-        let is_of_one_node = !shape.is_read_through && selects_one_node(selectors.1);
+        let kind = (labels.is_empty(), fields.is_empty());
+        let is_of_one_node = !shape.is_read_through && selects_one_node(fields);
         // The apiserver's cache has an index of pods by node.
         let is_indexed = is_of_one_node && (info.group(), info.resource()) == ("", "pods");
         let divisor = if shape.is_read_through {
@@ -203,7 +204,7 @@ impl CostModel {
             CACHE_SCAN_DIVISOR
         };
         let query = Query {
-            exact: self.hash((resource, info.namespace(), selectors, page)),
+            exact: self.hash((resource, info.namespace(), labels, fields, page)),
             similar: self.hash((resource, shape.is_cluster_wide, kind, is_of_one_node, page)),
             collection: self.hash((resource, info.namespace())),
             resource: self.hash((resource, "")),

@@ -278,11 +278,11 @@ mod tests {
             text + close
         };
         let property = |it| format!(r#""p{it}":{{"type":"string"}}"#);
-        let block = |it| {
+        let block = |index| {
             format!(
                 r#"{{"ipBlock":{{"cidr":"10.{}.{}.100/32"}}}}"#,
-                it >> 8,
-                it & 255
+                index >> 8,
+                index & 255
             )
         };
         for text in [
