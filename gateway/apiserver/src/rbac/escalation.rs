@@ -11,7 +11,7 @@ use sluice_objects::rbac::{Binding, GROUP, Role, RoleRef};
 
 use super::index::Index;
 use super::rule::Rule;
-use super::{Attributes, Authorizer, action};
+use super::{Attributes, Authorizer};
 
 /// The most missing permissions listed in an error, to keep it readable.
 const LISTED_MAX: usize = 16;
@@ -44,7 +44,14 @@ impl Authorizer {
             "roles" | "clusterroles" => {
                 let role: Role = read(object)?;
                 let meta = &role.metadata;
-                let attributes = action("escalate", GROUP, resource, &meta.namespace, &meta.name);
+                let attributes = Attributes {
+                    verb: "escalate",
+                    group: GROUP,
+                    resource,
+                    namespace: &meta.namespace,
+                    name: &meta.name,
+                    ..Attributes::default()
+                };
                 if self.authorize(user, &attributes).allowed {
                     return Ok(());
                 }
@@ -70,7 +77,14 @@ impl Authorizer {
             _ => "clusterroles",
         };
         // Having `bind` on a ClusterRole in just the binding's namespace is enough.
-        let attributes = action("bind", GROUP, resource, namespace, name);
+        let attributes = Attributes {
+            verb: "bind",
+            group: GROUP,
+            resource,
+            namespace,
+            name,
+            ..Attributes::default()
+        };
         if self.authorize(user, &attributes).allowed {
             return Ok(());
         }

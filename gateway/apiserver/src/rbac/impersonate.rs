@@ -8,7 +8,10 @@ use percent_encoding::percent_decode_str;
 use sluice_core::identity::{UserInfo, add_implied_groups, service_account};
 use sluice_core::status::{Refusal, Stage};
 
-use super::{Authorizer, action};
+use super::{Attributes, Authorizer};
+
+/// The API group in which RBAC rules name UIDs and extras. The other parts are in the core group.
+const AUTHENTICATION_GROUP: &str = "authentication.k8s.io";
 
 const PREFIX: &str = "impersonate-";
 const USER: &str = "impersonate-user";
@@ -42,36 +45,56 @@ impl Authorizer {
             return Ok(None);
         }
         self.authorize_identity(user, &requested)?;
+        // The implied groups are added after the check, so they need no permission of their own.
         add_implied_groups(&requested.name, &mut requested.groups);
         Ok(Some(requested))
     }
 
     fn authorize_identity(&self, user: &UserInfo, requested: &UserInfo) -> Result<(), Refusal> {
-        let part = |group, resource, namespace, name| {
-            action("impersonate", group, resource, namespace, name)
+        let impersonate = Attributes {
+            verb: "impersonate",
+            ..Attributes::default()
         };
-        let account = service_account(&requested.name);
-        self.require(
-            user,
-            &match account {
-                Some((namespace, name)) => part("", "serviceaccounts", namespace, name),
-                None => part("", "users", "", requested.name.as_str()),
+        let attributes = match service_account(&requested.name) {
+            Some((namespace, name)) => Attributes {
+                resource: "serviceaccounts",
+                namespace,
+                name,
+                ..impersonate
             },
-        )?;
+            None => Attributes {
+                resource: "users",
+                name: &requested.name,
+                ..impersonate
+            },
+        };
+        self.require(user, &attributes)?;
         for group in &requested.groups {
-            self.require(user, &part("", "groups", "", group.as_str()))?;
+            let attributes = Attributes {
+                resource: "groups",
+                name: group,
+                ..impersonate
+            };
+            self.require(user, &attributes)?;
         }
         if !requested.uid.is_empty() {
-            self.require(
-                user,
-                &part("authentication.k8s.io", "uids", "", requested.uid.as_str()),
-            )?;
+            let attributes = Attributes {
+                group: AUTHENTICATION_GROUP,
+                resource: "uids",
+                name: &requested.uid,
+                ..impersonate
+            };
+            self.require(user, &attributes)?;
         }
         for (key, values) in &requested.extra {
             for value in values {
-                let mut attributes =
-                    part("authentication.k8s.io", "userextras", "", value.as_str());
-                attributes.subresource = key;
+                let attributes = Attributes {
+                    group: AUTHENTICATION_GROUP,
+                    resource: "userextras",
+                    subresource: key,
+                    name: value,
+                    ..impersonate
+                };
                 self.require(user, &attributes)?;
             }
         }

@@ -14,11 +14,19 @@ use super::{Attributes, Decision};
 /// levels.
 const AGGREGATION_DEPTH_MAX: usize = 4;
 
-/// Roles and bindings by (namespace, name). The namespace is empty for cluster-scoped ones.
+/// Identifies a stored role or binding.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ObjectKey {
+    /// Empty for a cluster-scoped object.
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+}
+
+/// The stored roles and bindings.
 #[derive(Debug, Default)]
 pub(crate) struct Objects {
-    pub(crate) roles: BTreeMap<(String, String), Role>,
-    pub(crate) bindings: BTreeMap<(String, String), Binding>,
+    pub(crate) roles: BTreeMap<ObjectKey, Role>,
+    pub(crate) bindings: BTreeMap<ObjectKey, Binding>,
 }
 
 /// The compiled roles and bindings.
@@ -30,15 +38,17 @@ impl Index {
         let mut policy = Policy::default();
         for (key, stored) in &objects.roles {
             let mut role = stored.clone();
-            if key.0.is_empty() {
-                aggregate(objects, &key.1, stored, &mut role.rules, 0);
+            if key.namespace.is_empty() {
+                aggregate(objects, &key.name, stored, &mut role.rules, 0);
             }
-            (role.metadata.namespace, role.metadata.name) = key.clone();
+            role.metadata.namespace = key.namespace.clone();
+            role.metadata.name = key.name.clone();
             policy.put_role(role);
         }
         for (key, stored) in &objects.bindings {
             let mut binding = stored.clone();
-            (binding.metadata.namespace, binding.metadata.name) = key.clone();
+            binding.metadata.namespace = key.namespace.clone();
+            binding.metadata.name = key.name.clone();
             policy.put_binding(binding);
         }
         Index(policy)
@@ -108,9 +118,9 @@ fn aggregate(objects: &Objects, name: &str, role: &Role, rules: &mut Vec<Rule>, 
     let cluster_roles = objects
         .roles
         .iter()
-        .filter(|((namespace, _), _)| namespace.is_empty());
-    for ((_, other_name), other) in cluster_roles {
-        if other_name == name {
+        .filter(|(key, _)| key.namespace.is_empty());
+    for (other_key, other) in cluster_roles {
+        if other_key.name == name {
             continue;
         }
         let selected = aggregation
@@ -123,7 +133,7 @@ fn aggregate(objects: &Objects, name: &str, role: &Role, rules: &mut Vec<Rule>, 
                     rules.push(rule.clone());
                 }
             }
-            aggregate(objects, other_name, other, rules, depth + 1);
+            aggregate(objects, &other_key.name, other, rules, depth + 1);
         }
     }
 }

@@ -31,21 +31,3 @@ pub struct Decision {
     /// The binding that allowed the request, in kube-apiserver's format. Empty if none did.
     pub reason: String,
 }
-
-/// A verb on one named object.
-fn action<'a>(
-    verb: &'a str,
-    group: &'a str,
-    resource: &'a str,
-    namespace: &'a str,
-    name: &'a str,
-) -> Attributes<'a> {
-    Attributes {
-        verb,
-        group,
-        resource,
-        namespace,
-        name,
-        ..Attributes::default()
-    }
-}

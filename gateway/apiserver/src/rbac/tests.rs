@@ -6,22 +6,20 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde_json::{Value, json};
 use sluice_core::identity::UserInfo;
 
-use super::index::Objects;
+use super::index::{ObjectKey, Objects};
 use super::{Attributes, Authorizer};
 
 fn objects(roles: &[Value], bindings: &[Value]) -> Objects {
-    fn keyed<T: serde::de::DeserializeOwned>(list: &[Value]) -> BTreeMap<(String, String), T> {
+    fn keyed<T: serde::de::DeserializeOwned>(list: &[Value]) -> BTreeMap<ObjectKey, T> {
         let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
-        let place = |v: &Value| {
-            (
-                text(&v["metadata"]["namespace"]),
-                text(&v["metadata"]["name"]),
-            )
+        let key = |v: &Value| ObjectKey {
+            namespace: text(&v["metadata"]["namespace"]),
+            name: text(&v["metadata"]["name"]),
         };
         list.iter()
             .map(|v| {
                 (
-                    place(v),
+                    key(v),
                     serde_json::from_value(v.clone()).expect("an object"),
                 )
             })

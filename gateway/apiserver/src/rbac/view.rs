@@ -10,7 +10,7 @@ use sluice_core::status::Refusal;
 use sluice_metastore::store::Store;
 use sluice_metastore::{Error, Revision};
 
-use super::index::{Index, Objects};
+use super::index::{Index, ObjectKey, Objects};
 use super::rule::Rule;
 use super::{Attributes, Decision, GROUP, message};
 use crate::follow::{Follower, View};
@@ -128,9 +128,8 @@ impl View for Rbac {
     }
 }
 
-/// Splits a key under [`prefix`] into its plural and (namespace, name). The namespace is empty for
-/// cluster-scoped kinds.
-fn parse_key(key: &[u8]) -> Option<(&str, (String, String))> {
+/// Splits a key under [`prefix`] into its plural and the namespace and name of its object.
+fn parse_key(key: &[u8]) -> Option<(&str, ObjectKey)> {
     let path = std::str::from_utf8(key)
         .ok()?
         .strip_prefix(prefix().as_str())?;
@@ -140,14 +139,14 @@ fn parse_key(key: &[u8]) -> Option<(&str, (String, String))> {
     } else {
         id.split_once('/')?
     };
-    Some((plural, (namespace.to_owned(), name.to_owned())))
+    let id = ObjectKey {
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+    };
+    Some((plural, id))
 }
 
-fn put<T: DeserializeOwned>(
-    map: &mut BTreeMap<(String, String), T>,
-    id: (String, String),
-    value: Option<&[u8]>,
-) {
+fn put<T: DeserializeOwned>(map: &mut BTreeMap<ObjectKey, T>, id: ObjectKey, value: Option<&[u8]>) {
     match value.and_then(|bytes| serde_json::from_slice(bytes).ok()) {
         Some(object) => map.insert(id, object),
         None => map.remove(&id),
