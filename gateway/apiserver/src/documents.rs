@@ -48,7 +48,7 @@ struct DocumentSet {
     table: Arc<Table>,
     plain: HashMap<String, Document>,
     /// Aggregated discovery for `api` and `apis`, in each version of the discovery API.
-    aggregated: HashMap<(String, discovery::Version), Document>,
+    aggregated: HashMap<discovery::AggregatedKey, Document>,
     openapi_v2_protobuf: Document,
 }
 
@@ -79,7 +79,11 @@ impl Documents {
         if matches!(path, "api" | "apis")
             && let Some(version) = discovery::Version::from_accept(headers)
         {
-            let document = built.aggregated.get(&(path.to_owned(), version))?;
+            let key = discovery::AggregatedKey {
+                path: path.to_owned(),
+                version,
+            };
+            let document = built.aggregated.get(&key)?;
             let mut response = respond(document, headers);
             let media = HeaderValue::from_static(version.media_type());
             response.headers_mut().insert(CONTENT_TYPE, media);
@@ -129,6 +133,14 @@ impl Documents {
     }
 }
 
+/// One clause of an `Accept` header.
+struct Offer {
+    encoding: Encoding,
+    quality: f32,
+    /// Whether it names the media type without a wildcard.
+    is_exact: bool,
+}
+
 /// The encoding of OpenAPI v2 that `Accept` prefers; `None` if it allows neither.
 fn v2_encoding(headers: &HeaderMap) -> Option<Encoding> {
     let accept = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
@@ -142,10 +154,22 @@ fn v2_encoding(headers: &HeaderMap) -> Option<Encoding> {
             _ => return None,
         };
         let quality = parts.find_map(|part| part.strip_prefix("q=")?.parse::<f32>().ok());
-        Some((encoding, (quality.unwrap_or(1.0), is_exact)))
+        Some(Offer {
+            encoding,
+            quality: quality.unwrap_or(1.0),
+            is_exact,
+        })
     });
-    let best = offers.reduce(|best, next| if next.1 > best.1 { next } else { best });
-    best.map(|(encoding, _)| encoding)
+    // Of equally good offers, the first one wins.
+    let rank = |offer: &Offer| (offer.quality, offer.is_exact);
+    let best = offers.reduce(|best, next| {
+        if rank(&next) > rank(&best) {
+            next
+        } else {
+            best
+        }
+    });
+    best.map(|offer| offer.encoding)
 }
 
 fn empty(code: StatusCode) -> Response<Body> {

@@ -24,17 +24,27 @@ const FRAMES_BYTES_MAX: usize = 4 << 20;
 #[derive(Debug, Default)]
 pub struct Views {
     // One entry per kind and version. Entries of deleted CRDs are not removed.
-    views: DashMap<(String, String), Arc<View>>,
+    views: DashMap<ViewKey, Arc<View>>,
+}
+
+/// Identifies one version of a resource.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct ViewKey {
+    api_version: String,
+    plural: String,
 }
 
 impl Views {
     /// The view of a kind.
     #[must_use]
     pub fn of(&self, kind: &ResourceKind) -> Arc<View> {
-        let at = (kind.api_version(), kind.plural.clone());
+        let key = ViewKey {
+            api_version: kind.api_version(),
+            plural: kind.plural.clone(),
+        };
         let mut entry = self
             .views
-            .entry(at)
+            .entry(key)
             .or_insert_with(|| Arc::new(View::new(kind)));
         if entry.kind != kind.kind {
             // The CRD was re-created with another kind at the same path.

@@ -62,8 +62,16 @@ impl Version {
     }
 }
 
-/// Builds both documents in both versions, keyed by path without the leading slash.
-pub(crate) fn aggregated(table: &Table) -> HashMap<(String, Version), Document> {
+/// Identifies an aggregated discovery document.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct AggregatedKey {
+    /// `api` or `apis`.
+    pub(crate) path: String,
+    pub(crate) version: Version,
+}
+
+/// Builds both documents in both versions.
+pub(crate) fn aggregated(table: &Table) -> HashMap<AggregatedKey, Document> {
     let groups = groups(table);
     let (core, named): (Vec<&Group>, Vec<&Group>) = groups.iter().partition(|g| g.name.is_empty());
     let mut documents = HashMap::new();
@@ -76,7 +84,11 @@ pub(crate) fn aggregated(table: &Table) -> HashMap<(String, Version), Document> 
                 "metadata": {},
                 "items": items,
             });
-            documents.insert((path.to_owned(), version), Document::of(&list));
+            let key = AggregatedKey {
+                path: path.to_owned(),
+                version,
+            };
+            documents.insert(key, Document::of(&list));
         }
     }
     documents
@@ -119,7 +131,7 @@ fn resource_entry(resource: &Resource, group: &str, version: &str) -> Value {
     let parts = resource.subresources.iter().map(|part| {
         let response_kind = part
             .response_kind
-            .map_or(own.clone(), |(g, v, k)| kind(g, v, k));
+            .map_or(own.clone(), |gvk| kind(gvk.group, gvk.version, gvk.kind));
         json!({"subresource": part.name, "responseKind": response_kind, "verbs": part.verbs})
     });
     if !resource.subresources.is_empty() {

@@ -36,9 +36,17 @@ pub(super) struct Resource {
 #[derive(Debug)]
 pub(super) struct Subresource {
     pub(super) name: &'static str,
-    /// The group, version and kind of its body, or `None` if that is the parent's kind.
-    pub(super) response_kind: Option<(&'static str, &'static str, &'static str)>,
+    /// The kind of its body, or `None` if that is the parent's kind.
+    pub(super) response_kind: Option<GroupVersionKind>,
     pub(super) verbs: &'static [&'static str],
+}
+
+/// The full name of a kind.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct GroupVersionKind {
+    pub(super) group: &'static str,
+    pub(super) version: &'static str,
+    pub(super) kind: &'static str,
 }
 
 const READ_WRITE: &[&str] = &["get", "patch", "update"];
@@ -105,7 +113,11 @@ fn resource(kind: &ResourceKind) -> Resource {
     if kind.scale.is_some() {
         subresources.push(Subresource {
             name: "scale",
-            response_kind: Some(("autoscaling", "v1", "Scale")),
+            response_kind: Some(GroupVersionKind {
+                group: "autoscaling",
+                version: "v1",
+                kind: "Scale",
+            }),
             verbs: READ_WRITE,
         });
     }

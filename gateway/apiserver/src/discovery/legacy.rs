@@ -105,14 +105,12 @@ fn entries(resource: &Resource) -> Vec<Value> {
             "name": format!("{}/{}", resource.plural, part.name),
             "singularName": "",
             "namespaced": resource.is_namespaced,
-            "kind": part.response_kind.map_or(resource.kind.as_str(), |(_, _, kind)| kind),
+            "kind": part.response_kind.map_or(resource.kind.as_str(), |gvk| gvk.kind),
             "verbs": part.verbs,
         });
-        if let (Some((group, version, _)), Some(entry)) =
-            (part.response_kind, entry.as_object_mut())
-        {
-            entry.insert("group".to_owned(), json!(group));
-            entry.insert("version".to_owned(), json!(version));
+        if let (Some(gvk), Some(entry)) = (part.response_kind, entry.as_object_mut()) {
+            entry.insert("group".to_owned(), json!(gvk.group));
+            entry.insert("version".to_owned(), json!(gvk.version));
         }
         entry
     });

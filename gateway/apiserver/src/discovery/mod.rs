@@ -7,5 +7,5 @@ mod legacy;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use aggregated::{Version, aggregated};
+pub(crate) use aggregated::{AggregatedKey, Version, aggregated};
 pub(crate) use legacy::{legacy, path_of, root};

@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderValue};
 use serde_json::Value;
 
 use super::groups::by_priority;
-use super::{Version, aggregated, legacy};
+use super::{AggregatedKey, Version, aggregated, legacy};
 use crate::resource::{Registry, ResourceKind};
 use std::sync::Arc;
 
@@ -66,7 +66,11 @@ fn legacy_discovery_matches_golden_file() {
 fn aggregated_discovery_matches_golden_file() {
     let documents = aggregated(&registry().table());
     let golden = read(include_bytes!("golden/aggregated.json"));
-    let apis = read(&documents[&("apis".to_owned(), Version::V2)].body);
+    let document = |path: &str, version| {
+        let path = path.to_owned();
+        read(&documents[&AggregatedKey { path, version }].body)
+    };
+    let apis = document("apis", Version::V2);
     let items = apis["items"].as_array().expect("a list");
     let named = |name: &str| {
         items
@@ -77,7 +81,7 @@ fn aggregated_discovery_matches_golden_file() {
     for name in ["apps", "authorization.k8s.io", "example.com"] {
         assert_eq!(named(name), &golden[name], "{name}");
     }
-    let core = read(&documents[&("api".to_owned(), Version::V2beta1)].body);
+    let core = document("api", Version::V2beta1);
     assert_eq!(core["apiVersion"], "apidiscovery.k8s.io/v2beta1");
     assert_eq!(core["items"].as_array().map(Vec::len), Some(1));
 }

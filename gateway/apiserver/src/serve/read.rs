@@ -155,7 +155,7 @@ impl ListEncoder {
             if count > 0 && with_record > CHUNK_BYTES {
                 break;
             }
-            count = count + 1;
+            count += 1;
             size = with_record;
         }
         (count, size)
