@@ -148,7 +148,7 @@ mod tests {
         let recorded = attempts.take();
         let kinds: Vec<_> = recorded
             .iter()
-            .map(|it| it.fault.as_ref().map(|it| it.kind))
+            .map(|attempt| attempt.fault.as_ref().map(|fault| fault.kind))
             .collect();
         assert_eq!(kinds, [Some("never sent"), Some("answer"), None]);
         let codes: Vec<_> = recorded.iter().map(|it| it.code).collect();

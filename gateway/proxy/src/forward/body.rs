@@ -56,7 +56,8 @@ impl InFlight {
     pub(super) fn new(
         view: &Arc<View>,
         ticket: Ticket,
-        (lease, shape): (Lease, &Shape),
+        lease: Lease,
+        shape: &Shape,
         size: Option<Size>,
         names: Names,
     ) -> Self {

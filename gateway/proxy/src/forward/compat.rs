@@ -22,21 +22,13 @@ pub async fn forward_shaped(
 ) -> Result<Response<Body>, Refusal> {
     let mut served = None;
     let hints = Hints {
+        access: None,
         is_bulk: shape.list_kind != 0,
         is_lease_update: false,
         may_be_compressed: false,
         affinity: None,
         list: None,
     };
-    let response = run(
-        cluster,
-        ctx,
-        (shape, hints),
-        None,
-        None,
-        request,
-        &mut served,
-    )
-    .await?;
+    let response = run(cluster, ctx, shape, hints, None, request, &mut served).await?;
     Ok(with_served(response, served))
 }

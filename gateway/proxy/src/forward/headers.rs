@@ -54,8 +54,9 @@ pub(super) fn prepare(
 
 fn impersonation(headers: &HeaderMap) -> Vec<(HeaderName, HeaderValue)> {
     let is_own = |name: &HeaderName| name.as_str().starts_with(IMPERSONATE_PREFIX);
-    let own = headers.iter().filter(|it| is_own(it.0));
-    own.map(|it| (it.0.clone(), it.1.clone())).collect()
+    let own = headers.iter().filter(|(name, _)| is_own(name));
+    own.map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
 }
 
 /// Rejects headers that two parsers could read differently.
@@ -79,6 +80,8 @@ fn strip(headers: &mut HeaderMap, mode: IdentityMode, names: &RequestHeaders) {
         headers.remove(name);
     }
     loop {
+        // The map cannot change while its keys are borrowed. Collecting the names in a fixed array
+        // avoids an allocation.
         let mut to_remove: [Option<HeaderName>; BATCH] = Default::default();
         let names = headers
             .keys()
@@ -176,7 +179,7 @@ fn add_gateway_headers(
     let cached = ctx.connection.lines.load();
     match cached.as_ref() {
         Some(lines)
-            if lines.style == mode as u8
+            if lines.style == identity::style(mode)
                 && lines.client == ctx.client
                 && Arc::ptr_eq(&lines.user, user)
                 && Arc::ptr_eq(&lines.names, names) =>

@@ -123,10 +123,20 @@ pub(super) fn lines(
     Ok(HeaderLines {
         user: Arc::clone(user),
         client,
-        style: mode as u8,
+        style: style(mode),
         names: Arc::clone(names),
         lines,
     })
+}
+
+/// Identifies the mode for which a connection's cached header fields were encoded. Each mode needs
+/// its own value, or a request would get the identity headers of another mode.
+pub(super) fn style(mode: IdentityMode) -> u8 {
+    match mode {
+        IdentityMode::Impersonate => 0,
+        IdentityMode::FrontProxy => 1,
+        IdentityMode::PassThrough => 2,
+    }
 }
 
 fn encode(user: &UserInfo, names: &Names<'_>) -> Result<Vec<(HeaderName, HeaderValue)>, Refusal> {

@@ -155,14 +155,14 @@ pub async fn forward_to(
     let estimate = || cluster.costs.estimate("", info, clock::now()).map(Box::new);
     let list = info.is_list().then(estimate).flatten();
     let hints = Hints {
+        access,
         is_bulk: shape::is_bulk(info),
         is_lease_update: shape::is_lease_update(info),
         may_be_compressed: shape::is_compressible_watch(info),
         affinity: Affinity::of(info, request.headers(), &ctx.user.name, ctx.client.ip()),
         list,
     };
-    let kind = (shape, hints);
-    run(cluster, ctx, kind, access, subset, request, served).await
+    run(cluster, ctx, shape, hints, subset, request, served).await
 }
 
 fn with_served(mut response: Response<Body>, served: Option<Served>) -> Response<Body> {
@@ -174,6 +174,7 @@ fn with_served(mut response: Response<Body>, served: Option<Served>) -> Response
 
 /// What a request's attributes say beyond its [`Shape`].
 struct Hints {
+    access: Option<AccessKind>,
     is_bulk: bool,
     is_lease_update: bool,
     may_be_compressed: bool,
@@ -184,8 +185,8 @@ struct Hints {
 async fn run(
     cluster: &Arc<Cluster>,
     ctx: &RequestContext,
-    (mut shape, hints): (Shape, Hints),
-    access: Option<AccessKind>,
+    mut shape: Shape,
+    hints: Hints,
     subset: Option<&str>,
     mut request: Request<Body>,
     served: &mut Option<Served>,
@@ -223,7 +224,7 @@ async fn run(
     outgoing.recorder = recorder;
     cluster.retry_budget.deposit();
     cluster.speculative_budget.deposit();
-    let mut criteria = criteria(&shape, access, subset, ctx);
+    let mut criteria = criteria(&shape, hints.access, subset, ctx);
     if matches!(outgoing.path.path(), "/metrics" | "/metrics/slis") {
         // Neither a full endpoint nor an earlier 429 may move a scrape.
         criteria.is_scrape = true;
@@ -368,11 +369,17 @@ impl Outgoing {
                 attempts: self.attempts,
             });
             let attempted = self.attempt(cluster, view, &ticket, criteria).await;
-            let status = attempted.as_ref().ok().map(|(it, _)| it.status());
+            let status = attempted
+                .as_ref()
+                .ok()
+                .map(|(response, _)| response.status());
             endpoint.observe_access(criteria.access, status, &view.spec, clock::now());
             match attempted {
                 Ok((response, lease)) => {
                     if response.status() == StatusCode::FORBIDDEN {
+                        // An apiserver that has just restarted returns 403 until it has loaded its
+                        // RBAC rules. If a probe is about to show that, its result decides whose
+                        // 403 this is.
                         Box::pin(endpoint.restart_checked()).await;
                     }
                     let denial = Denial::of(&response, &self.shape, self.mode, endpoint);
@@ -397,17 +404,18 @@ impl Outgoing {
                         bytes: 0,
                     });
                     let in_flight =
-                        InFlight::new(view, ticket, (lease, &self.shape), size, ctx.names());
+                        InFlight::new(view, ticket, lease, &self.shape, size, ctx.names());
                     return self.respond(view, ctx, response, in_flight);
                 }
                 Err(failure) => {
                     let attributed = attribution::of_failure(&self.shape, &failure);
                     self.suspect
-                        .resolve(&ticket, false, attributed, (cluster, view));
+                        .resolve(&ticket, false, attributed, cluster, view);
                     self.recorder.record_failure(&ticket.endpoint.id, &failure);
                     failure.log(&ticket.endpoint.id, ctx.names());
-                    // Only the connection is closing. Its endpoint is still better than an
-                    // unhealthy one, and a scrape stays with it. So does a bound request, once.
+                    // Only the connection is closing, so the endpoint may be picked again. That is
+                    // better than an unhealthy endpoint. A scrape always stays with its endpoint,
+                    // and a bound request does so for its first retry.
                     if matches!(failure, Failure::NeverSent | Failure::Refused)
                         && (criteria.is_scrape
                             || (criteria.affinity.is_some() && self.attempts == 1)
@@ -465,6 +473,8 @@ impl Outgoing {
             sending.await
         } else {
             let mut sending = std::pin::pin!(sending);
+            // A read without a body waits in short steps, so that it can move to another endpoint
+            // if this one turns unready.
             let mut may_move = self.is_safe() && self.replay.is_none() && !self.shape.is_proxied;
             let mut left = headers_timeout;
             loop {
@@ -480,6 +490,7 @@ impl Outgoing {
                     if self.attempts < ATTEMPTS_MAX && self.replays.take(cluster) {
                         return Err(Failure::Unready);
                     }
+                    // No retry is available, so the request waits here until its timeout.
                     may_move = false;
                 }
             }
@@ -543,6 +554,7 @@ impl Outgoing {
                 failure => failure.into_refusal(endpoint),
             });
         }
+        // The write may have been applied. `conclude` returns this error unless a retry succeeds.
         if matches!(failure, Failure::Broken(_)) && !self.is_safe() {
             self.uncertain_write = Some(Box::new(failure.into_refusal(endpoint)));
         }
@@ -591,9 +603,10 @@ impl Outgoing {
     ) -> bool {
         let status = response.status();
         let is_failure = self.shape.is_telling && self.is_safe() && status.is_server_error();
+        // An endpoint that throttles a caller is working, so a 429 counts as a success.
         if status == StatusCode::TOO_MANY_REQUESTS {
             self.suspect
-                .resolve(ticket, false, AttemptOutcome::Success, (cluster, view));
+                .resolve(ticket, false, AttemptOutcome::Success, cluster, view);
             return self.should_retry_throttled(
                 cluster,
                 view,
@@ -613,11 +626,12 @@ impl Outgoing {
             && (is_unavailable || is_500)
             && self.may_retry_read(cluster, view, criteria, is_endpoint_failure);
         if will_retry && is_500 && attributed == AttemptOutcome::Failure {
+            // Whether this 500 counts against the endpoint depends on the result of the retry.
             self.suspect.set(ticket);
             return true;
         }
         self.suspect
-            .resolve(ticket, is_500, attributed, (cluster, view));
+            .resolve(ticket, is_500, attributed, cluster, view);
         will_retry
     }
 
@@ -630,7 +644,7 @@ impl Outgoing {
         criteria: &PickCriteria<'_>,
     ) -> bool {
         self.suspect
-            .resolve(ticket, false, AttemptOutcome::Neutral, (cluster, view));
+            .resolve(ticket, false, AttemptOutcome::Neutral, cluster, view);
         ticket.endpoint.request_probe();
         self.is_safe() && self.may_retry_read(cluster, view, criteria, self.shape.is_own)
     }
@@ -645,6 +659,7 @@ impl Outgoing {
         criteria: &PickCriteria<'_>,
         is_endpoint_failure: bool,
     ) -> bool {
+        // The budgets come last, so that a request that cannot be retried takes nothing from them.
         let will_retry = self.replay.is_none()
             && view.has_other(criteria, self.tried, clock::now())
             && (is_endpoint_failure

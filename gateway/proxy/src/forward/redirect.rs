@@ -13,8 +13,10 @@ pub(super) fn hide_endpoint(headers: &mut HeaderMap, endpoint: &Authority) {
     let relative = headers.get(LOCATION).and_then(|location| {
         let location = location.to_str().ok()?;
         let named = location.parse::<Uri>().ok()?.into_parts().authority?;
-        // From the text, since `Uri` drops the fragment.
-        let rest = location.split_once("://")?.1.strip_prefix(named.as_str())?;
+        // The rest is taken from the text, because `Uri` drops the fragment.
+        let (_scheme, rest) = location.split_once("://")?;
+        let rest = rest.strip_prefix(named.as_str())?;
+        // A client would read a second leading slash or backslash as the start of a host name.
         let rest = rest.trim_start_matches(['/', '\\']);
         let relative = HeaderValue::try_from(format!("/{rest}")).ok();
         relative.filter(|_| named == *endpoint)

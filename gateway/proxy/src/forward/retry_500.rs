@@ -27,12 +27,16 @@ impl Suspect {
         ticket: &Ticket,
         is_500: bool,
         outcome: AttemptOutcome,
-        (cluster, view): (&Cluster, &View),
+        cluster: &Cluster,
+        view: &View,
     ) {
         let outcome = match self.0.take() {
             None => outcome,
+            // Both endpoints returned 500, so the error belongs to the request or the shared
+            // storage.
             Some(_) if is_500 => AttemptOutcome::Neutral,
             Some(first) => {
+                // Only retries that return 500 again use up the speculative budget.
                 cluster.speculative_budget.refund();
                 first.observe(AttemptOutcome::Failure, &view.spec, clock::now());
                 outcome

@@ -40,15 +40,33 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An upgraded request, with the resources that it holds until it closes.
 pub(super) struct Tunnel {
-    pub(super) _ticket: Ticket,
-    pub(super) permit: TunnelPermit,
-    pub(super) guard: TunnelGuard,
-    pub(super) names: Names,
-    pub(super) frame_tracker: FrameTracker,
-    pub(super) cancellation: Option<Arc<Cancellation>>,
+    _ticket: Ticket,
+    permit: TunnelPermit,
+    guard: TunnelGuard,
+    names: Names,
+    frame_tracker: FrameTracker,
+    cancellation: Option<Arc<Cancellation>>,
 }
 
 impl Tunnel {
+    pub(super) fn new(
+        ticket: Ticket,
+        permit: TunnelPermit,
+        guard: TunnelGuard,
+        names: Names,
+        frame_tracker: FrameTracker,
+        cancellation: Option<Arc<Cancellation>>,
+    ) -> Self {
+        Tunnel {
+            _ticket: ticket,
+            permit,
+            guard,
+            names,
+            frame_tracker,
+            cancellation,
+        }
+    }
+
     /// Copies bytes until the tunnel closes.
     pub(super) async fn run(
         self,
@@ -93,11 +111,12 @@ impl Tunnel {
         let end = end
             .inspect(|cause| traffic.record_end(cause.label()))
             .shared();
-        let upward = up.copy_until(&mut from_client, &mut to_upstream, std::future::pending());
+        let upward = up.copy(&mut from_client, &mut to_upstream);
         let downward = down.copy_until(&mut from_upstream, &mut to_client, end.clone());
         let copied = tokio::select! {
             copied = both(upward, downward) => copied,
-            // Runs beside the copies, so that a client cannot keep the tunnel open by not reading.
+            // This timer runs beside the copies, so that a client cannot keep the tunnel open by
+            // not reading.
             () = end.then(|_| tokio::time::sleep(CLOSE_TIMEOUT)) => Ok(()),
         };
         let up = traffic.up();
@@ -168,8 +187,16 @@ impl Direction<'_> {
         Ok(())
     }
 
-    /// Copies until the end of the stream, then shuts down `to`. When `end` completes, sends the
-    /// reason at the next frame boundary instead.
+    /// Copies until the end of the stream, then shuts down `to`.
+    async fn copy(
+        &mut self,
+        from: &mut (impl AsyncRead + Unpin),
+        to: &mut (impl AsyncWrite + Unpin),
+    ) -> io::Result<()> {
+        self.copy_until(from, to, std::future::pending()).await
+    }
+
+    /// As [`Direction::copy`]. When `end` completes, sends the reason at the next frame boundary.
     async fn copy_until(
         &mut self,
         from: &mut (impl AsyncRead + Unpin),

@@ -99,7 +99,7 @@ pub(super) async fn forward(
     }
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let idle_max = view.spec.tunnel_idle_max.filter(|_| !shape.is_watch);
-        join(permit, ctx, (client, response), ticket, &protocol, idle_max)
+        join(permit, ctx, client, response, ticket, &protocol, idle_max)
     } else {
         relay(view, ctx, response, ticket)
     }
@@ -250,7 +250,8 @@ async fn send(mut sender: Http1, request: Request<Body>) -> Result<Response<Inco
 fn join(
     permit: TunnelPermit,
     ctx: &RequestContext,
-    (client, mut response): (OnUpgrade, Response<Incoming>),
+    client: OnUpgrade,
+    mut response: Response<Incoming>,
     ticket: Ticket,
     protocol: &HeaderValue,
     idle_max: Option<Duration>,
@@ -271,14 +272,14 @@ fn join(
     let chosen = response.headers().get(SEC_WEBSOCKET_PROTOCOL);
     let chosen = chosen.or_else(|| response.headers().get(SPDY_PROTOCOL));
     let frame_tracker = FrameTracker::new(protocol.as_bytes(), chosen.map(HeaderValue::as_bytes));
-    let tunnel = Tunnel {
-        _ticket: ticket,
+    let tunnel = Tunnel::new(
+        ticket,
         permit,
-        guard: guard.clone(),
-        names: ctx.names(),
+        guard.clone(),
+        ctx.names(),
         frame_tracker,
-        cancellation: ctx.tether.clone(),
-    };
+        ctx.tether.clone(),
+    );
     let tracker = &ctx.connection.drain.tracker;
     tracker.spawn(tunnel.run(client, upstream, ctx.close_token(), idle_max));
     let mut response = response.map(|_| Body::Empty);

@@ -28,7 +28,10 @@ pub(super) enum Interruption {
 type Received = Result<Frame<Bytes>, Interruption>;
 
 /// A frame, and its share of the bytes that may be read ahead.
-type Queued = (Received, Option<OwnedSemaphorePermit>);
+pub(super) struct Queued {
+    frame: Received,
+    _share: Option<OwnedSemaphorePermit>,
+}
 
 pub(super) enum WatchStream {
     /// It has a permit if its window is wide.
@@ -48,7 +51,7 @@ impl WatchStream {
                 Poll::Ready(next.map(|frame| frame.map_err(Interruption::Failed)))
             }
             WatchStream::ReadAhead { queue, .. } => {
-                Poll::Ready(ready!(queue.poll_recv(cx)).map(|(frame, _share)| frame))
+                Poll::Ready(ready!(queue.poll_recv(cx)).map(|queued| queued.frame))
             }
             WatchStream::Closed => Poll::Ready(None),
         }
@@ -95,7 +98,7 @@ async fn read_ahead(
         let bytes = u32::try_from(bytes).unwrap_or(limit).clamp(1, limit);
         let is_full = || capacity.available_permits() < bytes as usize;
         if permit.is_none() && is_full() {
-            // The client's task may only need its turn.
+            // The client may not be slow: its task may just not have been polled yet.
             tokio::task::yield_now().await;
             permit = WIDE_STREAMS.try_take();
             if permit.is_none() && is_full() {
@@ -103,7 +106,13 @@ async fn read_ahead(
             }
         }
         let share = Arc::clone(&capacity).acquire_many_owned(bytes).await.ok();
-        drop(queue.send((Ok(frame), share)));
+        drop(queue.send(Queued {
+            frame: Ok(frame),
+            _share: share,
+        }));
     };
-    drop(queue.send((Err(interruption), None)));
+    drop(queue.send(Queued {
+        frame: Err(interruption),
+        _share: None,
+    }));
 }

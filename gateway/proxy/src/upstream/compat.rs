@@ -24,7 +24,8 @@ pub struct OwnResponse {
     pub headers: HeaderMap,
     /// The body.
     pub body: Body,
-    _held: (Ticket, Lease),
+    _ticket: Ticket,
+    _lease: Lease,
 }
 
 impl Cluster {
@@ -47,7 +48,8 @@ impl Cluster {
             status: opened.status,
             headers: opened.headers,
             body: opened.body,
-            _held: (opened.ticket, opened.lease),
+            _ticket: opened.ticket,
+            _lease: opened.lease,
         })
     }
 }

@@ -28,11 +28,23 @@ const CAUSES_MAX: usize = 64;
 /// Enough for the name of a webhook. Later parts of a message tend to differ between requests.
 const CAUSE_BYTES_MAX: usize = 120;
 
-/// Counts with the start of their step, oldest first.
-type Steps = VecDeque<(Instant, u64)>;
+/// The errors of one [`STEP`].
+#[derive(Debug)]
+struct Step {
+    start: Instant,
+    count: u64,
+}
+
+/// The oldest step comes first.
+type Steps = VecDeque<Step>;
 
 /// The code, API and cause of an [`ErrorCount`].
-type Key = (u16, Option<String>, String);
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Key {
+    code: u16,
+    api: Option<String>,
+    cause: String,
+}
 
 /// The 5xx and 429 responses of the last five minutes, and the requests that got no response.
 #[derive(Debug, Default)]
@@ -96,14 +108,16 @@ impl RecentErrors {
     }
 
     fn count(&self, code: StatusCode, api: Option<&str>, message: &str) {
-        let cause = match message
-            .split_at(message.floor_char_boundary(CAUSE_BYTES_MAX))
-            .0
-        {
+        let (beginning, _) = message.split_at(message.floor_char_boundary(CAUSE_BYTES_MAX));
+        let cause = match beginning {
             "" => code.canonical_reason().unwrap_or_default(),
             cause => cause,
         };
-        let key = (code.as_u16(), api.map(str::to_owned), cause.to_owned());
+        let key = Key {
+            code: code.as_u16(),
+            api: api.map(str::to_owned),
+            cause: cause.to_owned(),
+        };
         let now = clock::now();
         let mut causes = self.causes.lock();
         if causes.len() >= CAUSES_MAX && !causes.contains_key(&key) {
@@ -136,10 +150,10 @@ impl RecentErrors {
     pub fn counts(&self) -> Vec<ErrorCount> {
         let causes = self.causes.lock();
         let now = clock::now();
-        let counts = causes.iter().map(|((code, api, cause), steps)| ErrorCount {
-            code: *code,
-            api: api.clone(),
-            cause: cause.clone(),
+        let counts = causes.iter().map(|(key, steps)| ErrorCount {
+            code: key.code,
+            api: key.api.clone(),
+            cause: key.cause.clone(),
             count: total(steps, now),
         });
         counts.filter(|error| error.count > 0).collect()
@@ -156,17 +170,20 @@ fn api_of(path: &str) -> String {
 
 fn increment(steps: &mut Steps, now: Instant) {
     match steps.back_mut() {
-        Some((start, count)) if now < *start + STEP => *count += 1,
+        Some(step) if now < step.start + STEP => step.count += 1,
         _ => {
-            steps.retain(|(start, _)| now < *start + WINDOW);
-            steps.push_back((now, 1));
+            steps.retain(|step| now < step.start + WINDOW);
+            steps.push_back(Step {
+                start: now,
+                count: 1,
+            });
         }
     }
 }
 
 fn total(steps: &Steps, now: Instant) -> u64 {
-    let recent = steps.iter().filter(|(start, _)| now < *start + WINDOW);
-    recent.map(|(_, count)| count).sum()
+    let recent = steps.iter().filter(|step| now < step.start + WINDOW);
+    recent.map(|step| step.count).sum()
 }
 
 #[cfg(test)]

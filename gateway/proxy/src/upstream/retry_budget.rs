@@ -58,7 +58,8 @@ impl RetryBudget {
     }
 
     fn add(&self, units: u32) {
-        // The budget is usually full, which saves the write.
+        // The budget is usually full, which saves the write. The check and the addition are
+        // separate steps, so the budget can slightly exceed its capacity.
         if self.units.load(Ordering::Relaxed) < self.capacity {
             self.units.fetch_add(units, Ordering::Relaxed);
         }

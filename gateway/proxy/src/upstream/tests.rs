@@ -45,7 +45,7 @@ async fn serve(socket: TcpStream, balancer: Arc<Mutex<Balancer>>) -> Option<()> 
         let mut is_served = is_watch || number >= state.first_healthy;
         if !is_served && request.uri().path() == "/readyz" && state.stale_checks > 0 {
             is_served = true;
-            state.stale_checks = state.stale_checks - 1;
+            state.stale_checks -= 1;
         }
         if state.closes_anonymous && !request.headers().contains_key(AUTHORIZATION) {
             connection.graceful_shutdown();

@@ -225,6 +225,9 @@ impl View {
             let home = pick::choose_sticky(among, client, tier, seed, share, load)?;
             Some((home, share(home)))
         });
+        // A bound request ignores load, and a sticky client leaves its endpoint only if that is far
+        // busier than another. Both still take a turn below, so that other requests fill the other
+        // endpoints.
         let (chosen, share) = match bound.or(home) {
             Some(home) => home,
             None if criteria.is_scrape => (self.scrape_target(among, tier)?, SHARE_FULL),
@@ -328,6 +331,8 @@ impl View {
             return Tier::Tried;
         }
         let is_diverted = |it: Access| !endpoint.outcomes(it.class).outlier.is_available(now);
+        // Neither a 429 nor a preferred endpoint moves a bound request, because at another endpoint
+        // it would race for the quota of its namespace.
         let is_movable = criteria.affinity.is_none();
         let is_avoided = |affinity| endpoint.avoided.since(affinity, now).is_some();
         match endpoint.probe_status.get() {

@@ -39,10 +39,16 @@ pub(super) struct Guarded {
     guard: Guard,
     /// Counted from the first pause in a request's headers.
     header_timeout: Duration,
-    /// The number of the request whose headers have paused, and its deadline.
-    header_deadline: Option<(u64, Pin<Box<Sleep>>)>,
+    header_deadline: Option<HeaderDeadline>,
     linger: Option<Linger>,
     state: Arc<ConnectionState>,
+}
+
+/// The deadline of a request whose headers have paused.
+struct HeaderDeadline {
+    /// The number of the request on its connection.
+    request: u64,
+    timer: Pin<Box<Sleep>>,
 }
 
 enum Guard {
@@ -74,14 +80,19 @@ impl Guarded {
             Guard::Strict(strict) if strict.is_in_headers() => Some(strict.requests()),
             _ => None,
         };
+        // A deadline lasts as long as the headers of its request, so sending them byte by byte does
+        // not extend it.
         self.header_deadline
-            .take_if(|(number, _)| Some(*number) != request);
+            .take_if(|deadline| Some(deadline.request) != request);
         let Some(request) = request else {
             return Poll::Pending;
         };
-        let start = || (request, Box::pin(tokio::time::sleep(self.header_timeout)));
-        let (_, timer) = self.header_deadline.get_or_insert_with(start);
-        ready!(timer.as_mut().poll(cx));
+        let start = || HeaderDeadline {
+            request,
+            timer: Box::pin(tokio::time::sleep(self.header_timeout)),
+        };
+        let deadline = self.header_deadline.get_or_insert_with(start);
+        ready!(deadline.timer.as_mut().poll(cx));
         Poll::Ready(io::ErrorKind::TimedOut.into())
     }
 

@@ -38,8 +38,14 @@ const FRAME_BYTES_MIN: usize = 96;
 #[derive(Clone)]
 pub(super) struct UnreadBodies(pub(super) Arc<Semaphore>);
 
-/// Data, and whether it is the last.
-type Part = Result<(Bytes, bool), BodyError>;
+/// The data of one frame.
+struct Chunk {
+    data: Bytes,
+    /// Whether the body ends with it.
+    is_last: bool,
+}
+
+type Part = Result<Chunk, BodyError>;
 
 struct Backlog {
     upload: Arc<Upload>,
@@ -97,7 +103,8 @@ impl Backlog {
             };
             let bytes = data.len().max(FRAME_BYTES_MIN);
             self.upload.hold(bytes);
-            if self.upload.is_rejected() || parts.send(Ok((data, is_last))).is_err() || is_last {
+            let chunk = Chunk { data, is_last };
+            if self.upload.is_rejected() || parts.send(Ok(chunk)).is_err() || is_last {
                 return;
             }
             self.take_room(bytes, unread).await;
@@ -145,7 +152,8 @@ impl HttpBody for ReadAhead {
             return Poll::Ready(None);
         }
         let part = ready!(self.parts.poll_recv(cx));
-        let (data, is_last) = part.unwrap_or(Err(BodyError::Cut("too many bodies wait")))?;
+        let Chunk { data, is_last } =
+            part.unwrap_or(Err(BodyError::Cut("too many bodies wait")))?;
         let bytes = data.len().max(FRAME_BYTES_MIN);
         self.backlog.upload.release(bytes);
         self.backlog.room.add_permits(bytes);

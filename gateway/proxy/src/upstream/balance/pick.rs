@@ -111,7 +111,7 @@ pub(in crate::upstream) fn choose_sticky(
 ) -> Option<usize> {
     let good = || among.iter().copied().filter(|&at| tier(at) == Tier::Good);
     let distances = good().map(|at| (at, distance(number, seed(at), share(at))));
-    let (home, _) = distances.min_by(|a, b| a.1.total_cmp(&b.1))?;
+    let (home, _) = distances.min_by(|(_, a), (_, b)| a.total_cmp(b))?;
     let least = good().map(&load).min()?;
     (load(home) <= least.saturating_mul(STICK_FACTOR) + STICK_MORE).then_some(home)
 }
@@ -120,6 +120,8 @@ pub(in crate::upstream) fn choose_sticky(
 /// (Schindelhauer and Schomaker, 2005): when an endpoint leaves, returns or grows, no key moves
 /// between the other endpoints.
 pub(in crate::upstream) fn distance(key: u64, seed: u64, share: u32) -> f64 {
+    // The negative logarithm of a uniform number is exponentially distributed. Divided by the
+    // shares, each endpoint has the least one with a probability proportional to its share.
     let lot = u32::try_from(mix(key ^ seed) >> 32).unwrap_or(0);
     -(f64::from(lot) / f64::from(u32::MAX)).ln() / f64::from(share)
 }
@@ -131,6 +133,8 @@ const STICK_MORE: u64 = 64;
 /// Two positions below `count`, distinct if possible.
 fn draw(count: usize, random: u64) -> (usize, usize) {
     let count = count.max(1) as u64;
+    // The high half of `random` picks the first position. The low half picks a step of 1 to `count
+    // - 1`, so the second position cannot be the same.
     let first = (random >> 32) % count;
     let step = match count {
         1 => 0,
@@ -154,6 +158,8 @@ fn less_loaded(
     };
     let share_a = share(&a, &b);
     let share_b = share(&b, &a);
+    // Loads are compared per share. Multiplying by the other share avoids a division. An endpoint
+    // counts one more request if the other has missed turns, which lets that one catch up.
     let load = |mine: &Candidate, other: &Candidate| {
         let more = u64::from(is_behind(other.virtual_time, mine.virtual_time));
         u128::from(mine.load.saturating_add(more)) * u128::from(other.share)

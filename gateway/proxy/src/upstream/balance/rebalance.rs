@@ -78,22 +78,21 @@ impl View {
     fn move_watches(&self, now: Instant) {
         let recent = RESUMES_AFTER + REBALANCE_FOR;
         let good = || self.endpoints().filter(|it| it.is_good(now));
-        let takes = |it: &&Arc<Endpoint>| !it.schedule.returned_within(RESUMES_AFTER, now);
+        // Resumed watches avoid an endpoint for `RESUMES_AFTER` after its return, so closing them
+        // earlier would not move them there.
+        let can_resume = |it: &&Arc<Endpoint>| !it.schedule.returned_within(RESUMES_AFTER, now);
         let is_new = |it: &Arc<Endpoint>| it.schedule.returned_within(recent, now);
-        if !good().filter(takes).any(is_new) {
+        if !good().filter(can_resume).any(is_new) {
             return;
         }
         let shares = self.shares();
-        let counted = good().filter(takes).map(|it| {
-            let share = shares(it);
-            (it, it.watches.count(), share)
+        let endpoints: Vec<_> = good().filter(can_resume).collect();
+        let loads = endpoints.iter().map(|endpoint| WatchLoad {
+            share: shares(endpoint),
+            count: endpoint.watches.count(),
         });
-        let counted: Vec<_> = counted.collect();
-        let numbers: Vec<_> = counted
-            .iter()
-            .map(|(_, count, share)| (*count, *share))
-            .collect();
-        for ((endpoint, ..), moves) in counted.iter().zip(moves(&numbers)) {
+        let loads: Vec<_> = loads.collect();
+        for (endpoint, moves) in endpoints.iter().zip(moves(&loads)) {
             endpoint.watches.close_oldest(moves);
         }
     }
@@ -101,7 +100,7 @@ impl View {
     /// Ejects the slowest endpoint if it is an outlier and another one remains.
     fn eject_slow_outlier(&self, now: Instant) {
         let good = self.endpoints().filter(|it| it.is_good(now));
-        let known = good.filter_map(|it| it.schedule.latency(now).map(|latency| (latency, it)));
+        let known = good.filter_map(|endpoint| Some((endpoint.schedule.latency(now)?, endpoint)));
         let known: Vec<_> = known.collect();
         let slowest = known.iter().max_by_key(|(latency, _)| *latency);
         let fastest = known.iter().map(|(latency, _)| *latency).min();
@@ -121,14 +120,21 @@ impl View {
     }
 }
 
-/// How many watches to close at each endpoint now, given its count and share.
-fn moves(counted: &[(usize, u32)]) -> Vec<usize> {
-    let all: usize = counted.iter().map(|(count, _)| count).sum();
-    let shares: u64 = counted.iter().map(|(_, share)| u64::from(*share)).sum();
-    let moves = counted.iter().map(|&(count, share)| {
+/// An endpoint's open watches, and its intended share of all watches.
+struct WatchLoad {
+    count: usize,
+    share: u32,
+}
+
+/// How many watches to close at each endpoint now.
+fn moves(loads: &[WatchLoad]) -> Vec<usize> {
+    let all: usize = loads.iter().map(|load| load.count).sum();
+    let shares: u64 = loads.iter().map(|load| u64::from(load.share)).sum();
+    let moves = loads.iter().map(|&WatchLoad { count, share }| {
         let target = all as u64 * u64::from(share) / shares.max(1);
         let target = usize::try_from(target).unwrap_or(usize::MAX);
         let excess = count.saturating_sub(target);
+        // The target is rounded down, so an excess of one watch may be unavoidable.
         if excess <= 1 + target * SLACK_PERCENT / 100 {
             0
         } else {
@@ -191,19 +197,20 @@ mod tests {
 
     #[test]
     fn excess_moves_in_parts_and_converges() {
-        assert_eq!(moves(&[(3_000, 1), (0, 1)]), [20, 0]);
-        assert_eq!(moves(&[(60, 1), (0, 1)]), [1, 0]);
+        let load = |count, share| WatchLoad { count, share };
+        assert_eq!(moves(&[load(3_000, 1), load(0, 1)]), [20, 0]);
+        assert_eq!(moves(&[load(60, 1), load(0, 1)]), [1, 0]);
         assert_eq!(
-            moves(&[(1, 1), (0, 1)]),
+            moves(&[load(1, 1), load(0, 1)]),
             [0, 0],
             "one watch has to be somewhere"
         );
-        assert_eq!(moves(&[(200, 2), (100, 1)]), [0, 0]);
+        assert_eq!(moves(&[load(200, 2), load(100, 1)]), [0, 0]);
         assert_eq!(moves(&[]), Vec::<usize>::new());
         let mut counts = [900, 0, 0];
         let mut ticks = 0;
         loop {
-            let moving = moves(&counts.map(|count| (count, 1)));
+            let moving = moves(&counts.map(|count| load(count, 1)));
             let moved: usize = moving.iter().sum();
             if moved == 0 {
                 break;

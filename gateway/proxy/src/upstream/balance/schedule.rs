@@ -78,6 +78,7 @@ impl Schedule {
     pub(in crate::upstream) fn take_turn(&self, share: u32, newest: &AtomicU64) {
         let start = self.virtual_time(newest);
         let turn = TURN / u64::from(share.max(1));
+        // Two atomic updates instead of one store keep the turns that other threads take meanwhile.
         self.virtual_time.fetch_max(start, Ordering::Relaxed);
         self.virtual_time.fetch_add(turn, Ordering::Relaxed);
         if newest.load(Ordering::Relaxed) < start {
@@ -119,6 +120,7 @@ impl Schedule {
         let before = self.latency(now).unwrap_or(took);
         // Concurrent updates can lose a sample, which is harmless.
         let took = took.min(before * SAMPLE_FACTOR + LATENCY_NOISE_US);
+        // This is a moving average in which the new sample weighs an eighth.
         let smoothed = before - before / 8 + took / 8;
         self.latency.store(smoothed.max(1), Ordering::Relaxed);
         self.measured.store(self.millis(now), Ordering::Relaxed);

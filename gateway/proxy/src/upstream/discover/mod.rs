@@ -185,16 +185,16 @@ pub(super) fn merge(configured: &[EndpointSpec], found: &[EndpointSpec]) -> Vec<
     let is_same = |a: &EndpointSpec, b: &EndpointSpec| {
         a.url.trim_end_matches('/') == b.url.trim_end_matches('/')
     };
-    let known = |it: &EndpointSpec| {
-        let known = configured.iter().find(|other| is_same(it, other));
-        known.unwrap_or(it).clone()
+    let known = |endpoint: &EndpointSpec| {
+        let known = configured.iter().find(|other| is_same(endpoint, other));
+        known.unwrap_or(endpoint).clone()
     };
     let only_configured = configured
         .iter()
-        .filter(|it| !found.iter().any(|other| is_same(it, other)));
-    let reserve = only_configured.map(|it| EndpointSpec {
+        .filter(|endpoint| !found.iter().any(|other| is_same(endpoint, other)));
+    let reserve = only_configured.map(|endpoint| EndpointSpec {
         is_reserve: true,
-        ..it.clone()
+        ..endpoint.clone()
     });
     found.iter().map(known).chain(reserve).collect()
 }

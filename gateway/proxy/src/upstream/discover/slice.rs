@@ -81,13 +81,13 @@ impl Slice {
         // An absent condition means ready.
         let is_ready = |it: &&SliceEndpoint| it.conditions.ready != Some(false);
         let mut found = Vec::new();
-        for it in self.endpoints.iter().flatten().filter(is_ready) {
-            for address in it.addresses.iter().flatten() {
+        for ready in self.endpoints.iter().flatten().filter(is_ready) {
+            for address in ready.addresses.iter().flatten() {
                 let address: IpAddr = address
                     .parse()
                     .map_err(|_| DiscoveryError::Address(address.clone()))?;
                 found.push(EndpointSpec {
-                    zone: it.zone.clone(),
+                    zone: ready.zone.clone(),
                     ..endpoint(is_tls, SocketAddr::new(address, port), None)
                 });
             }

@@ -182,10 +182,10 @@ impl View {
         let failures_min = self.spec.ejection.consecutive_failures.get();
         for class in [Class::Read, Class::Write] {
             let in_use = || {
-                self.endpoints().filter(|it| {
-                    it.is_good(now)
-                        && it.outlier.state() == EjectionState::Admitting
-                        && it.outcomes(class).outlier.is_admitting()
+                self.endpoints().filter(|endpoint| {
+                    endpoint.is_good(now)
+                        && endpoint.outlier.state() == EjectionState::Admitting
+                        && endpoint.outcomes(class).outlier.is_admitting()
                 })
             };
             for endpoint in in_use() {

@@ -21,15 +21,21 @@ use crate::upstream::view::View;
 /// requests that wait for a webhook.
 const PATH: &str = "/livez?exclude=etcd";
 
-/// The connection for these requests, with the generation of its credentials.
+/// The connection for these requests.
 #[derive(Default)]
-pub(in crate::upstream) struct LatencyConnection(Mutex<Option<(u64, Arc<Http2>)>>);
+pub(in crate::upstream) struct LatencyConnection(Mutex<Option<OpenConnection>>);
+
+struct OpenConnection {
+    /// The generation of the credentials with which it was opened.
+    generation: u64,
+    sender: Arc<Http2>,
+}
 
 impl LatencyConnection {
     async fn get(&self, endpoint: &Endpoint, view: &View) -> Option<Arc<Http2>> {
         let mut slot = self.0.lock().await;
         let connector = &view.own_connector;
-        if let Some((generation, sender)) = &*slot
+        if let Some(OpenConnection { generation, sender }) = &*slot
             && *generation == connector.generation
             && !sender.is_closed()
         {
@@ -40,7 +46,10 @@ impl LatencyConnection {
             .ok()?;
         tokio::spawn(driver);
         let sender = Arc::new(sender);
-        *slot = Some((connector.generation, Arc::clone(&sender)));
+        *slot = Some(OpenConnection {
+            generation: connector.generation,
+            sender: Arc::clone(&sender),
+        });
         Some(sender)
     }
 }

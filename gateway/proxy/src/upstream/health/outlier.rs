@@ -257,14 +257,16 @@ mod tests {
 
     fn fail(outlier: &OutlierDetector, times: usize, now: Instant) {
         for _ in 0..times {
-            let spec = (EjectionSpec::default(), BreakerSpec::default());
-            outlier.observe(AttemptOutcome::Failure, &spec.0, &spec.1, now);
+            let ejection = EjectionSpec::default();
+            let breaker = BreakerSpec::default();
+            outlier.observe(AttemptOutcome::Failure, &ejection, &breaker, now);
         }
     }
 
     fn succeed(outlier: &OutlierDetector, now: Instant) -> bool {
-        let spec = (EjectionSpec::default(), BreakerSpec::default());
-        outlier.observe(AttemptOutcome::Success, &spec.0, &spec.1, now)
+        let ejection = EjectionSpec::default();
+        let breaker = BreakerSpec::default();
+        outlier.observe(AttemptOutcome::Success, &ejection, &breaker, now)
     }
 
     #[test]

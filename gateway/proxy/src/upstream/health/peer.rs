@@ -154,7 +154,7 @@ impl Cluster {
     pub fn access(&self) -> Option<Access> {
         let view = self.view();
         let all = view.endpoints().filter_map(|it| it.access());
-        all.min_by_key(|it| match it {
+        all.min_by_key(|access| match access {
             Access::Accepted => 0,
             Access::Unchecked => 1,
             Access::Rejected(_) => 2,

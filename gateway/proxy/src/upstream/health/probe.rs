@@ -87,11 +87,17 @@ pub(super) enum ProbeError {
     Connect(#[from] ConnectError),
 }
 
+/// Why the last probe failed.
+struct LastError {
+    failure: ProbeFailure,
+    message: Arc<str>,
+}
+
 /// The shared [`ProbeState`] of an endpoint, with the error of its last probe.
 #[derive(Default)]
 pub(in crate::upstream) struct ProbeStatus {
     state: AtomicU8,
-    error: Mutex<Option<(ProbeFailure, Arc<str>)>>,
+    error: Mutex<Option<LastError>>,
     /// The remaining probes for which it is assumed to be starting.
     starting: AtomicU32,
     /// It has closed the probes' connection, and the next probe has not finished.
@@ -128,11 +134,14 @@ impl ProbeStatus {
     }
 
     pub(in crate::upstream) fn error(&self) -> Option<Arc<str>> {
-        self.error.lock().clone().map(|(_, message)| message)
+        self.error
+            .lock()
+            .as_ref()
+            .map(|error| Arc::clone(&error.message))
     }
 
     pub(super) fn failure(&self) -> Option<ProbeFailure> {
-        self.error.lock().as_ref().map(|(failure, _)| *failure)
+        self.error.lock().as_ref().map(|error| error.failure)
     }
 
     /// Whether it may have restarted and has not been ready since, so that its 403s may be temporary.
@@ -187,7 +196,7 @@ impl ProbeStatus {
             Err(ProbeError::Timeout(_)) => ProbeFailure::Timeout,
             Err(_) => ProbeFailure::Unreachable,
         };
-        *self.error.lock() = error.map(|message| (failure, message));
+        *self.error.lock() = error.map(|message| LastError { failure, message });
     }
 }
 
@@ -277,7 +286,7 @@ async fn connect(
 /// apiserver does for anonymous requests, shows nothing by that.
 async fn lost(connection: &mut Option<Connection>) {
     match connection {
-        Some(it) if it.is_reused => drop((&mut it.driver).await),
+        Some(open) if open.is_reused => drop((&mut open.driver).await),
         _ => std::future::pending().await,
     }
 }
@@ -396,7 +405,7 @@ async fn send_probe(
         .as_ref()
         .map_or_else(clock::now, |old| old.healthy_at);
     let (sender, driver) = match usable {
-        Some(it) => (it.sender, it.driver),
+        Some(open) => (open.sender, open.driver),
         None => connect(endpoint, view, opening).await?,
     };
     let is_chained = || endpoint.probe_status.peer.is_gateway() && !view.excludes(endpoint);

@@ -16,33 +16,51 @@ const EJECTION_MAX: Duration = Duration::from_secs(16 * 60);
 
 #[derive(Debug, Default)]
 pub(super) struct StallHistory {
-    /// The first and the last of the probes that have got a response in a row.
-    responses: Option<(Instant, Instant)>,
-    /// The end and the length of the last ejection.
-    ejection: Option<(Instant, Duration)>,
+    responses: Option<ResponseStreak>,
+    /// The last ejection, which may have ended.
+    ejection: Option<Ejection>,
+}
+
+/// The times of the first and the last of the probes that have got a response in a row.
+#[derive(Clone, Copy, Debug)]
+struct ResponseStreak {
+    first: Instant,
+    last: Instant,
+}
+
+/// A period for which an endpoint is ejected.
+#[derive(Clone, Copy, Debug)]
+struct Ejection {
+    end: Instant,
+    length: Duration,
 }
 
 impl StallHistory {
     pub(super) fn record_probe(&mut self, has_responded: bool, now: Instant) {
-        let first = self.responses.map_or(now, |(first, _)| first);
-        self.responses = has_responded.then_some((first, now));
+        let first = self.responses.map_or(now, |streak| streak.first);
+        self.responses = has_responded.then_some(ResponseStreak { first, last: now });
     }
 
     pub(super) fn is_ejected(&self, now: Instant) -> bool {
-        self.ejection.is_some_and(|(end, _)| now < end)
+        self.ejection.is_some_and(|ejection| now < ejection.end)
     }
 
     /// How long to eject for a ping that has waited for `timeout`, if the probes went on meanwhile.
     fn start_ejection(&mut self, timeout: Duration, now: Instant) -> Option<Duration> {
+        // The probes must have got responses for the whole wait of the ping, and recently.
+        // Otherwise the apiserver itself may be frozen.
         self.responses
-            .filter(|&(first, last)| now - first >= timeout && now - last <= timeout / 2)?;
+            .filter(|streak| now - streak.first >= timeout && now - streak.last <= timeout / 2)?;
         let time = match self.ejection {
-            // Several connections stall together.
-            Some((end, time)) if now < end => time,
-            Some((end, time)) if now < end + EJECTION_MAX => EJECTION_MAX.min(time * 2),
+            // Several connections stall together, so this restarts the ejection without doubling.
+            Some(last) if now < last.end => last.length,
+            Some(last) if now < last.end + EJECTION_MAX => EJECTION_MAX.min(last.length * 2),
             _ => EJECTION_MIN,
         };
-        self.ejection = Some((now + time, time));
+        self.ejection = Some(Ejection {
+            end: now + time,
+            length: time,
+        });
         Some(time)
     }
 }
@@ -57,10 +75,10 @@ impl View {
             let mut stalls = endpoint.probe_status.stalls.lock();
             // A bad link is better than no healthy endpoint.
             if !is_spare
-                && let Some((end, _)) = &mut stalls.ejection
-                && now < *end
+                && let Some(ejection) = &mut stalls.ejection
+                && now < ejection.end
             {
-                *end = now;
+                ejection.end = now;
                 endpoint.outlier.eject_for(Duration::ZERO, now);
             }
             if endpoint.address.has_stalled.swap(false, Ordering::Relaxed)

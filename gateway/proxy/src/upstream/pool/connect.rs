@@ -224,7 +224,8 @@ impl Connector {
             .connect(name, tcp)
             .await
             .map_err(|error| ConnectError::Tls(Arc::new(error)))?;
-        if is_http2 && stream.get_ref().1.alpn_protocol() != Some(b"h2") {
+        let (_, session) = stream.get_ref();
+        if is_http2 && session.alpn_protocol() != Some(b"h2") {
             let message = "the endpoint does not speak HTTP/2 (by ALPN)";
             return Err(ConnectError::Http(message.into()));
         }

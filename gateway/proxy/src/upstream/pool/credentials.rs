@@ -15,8 +15,15 @@ use crate::upstream::spec::{CredentialsSpec, UpstreamError, UpstreamTlsSpec};
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(in crate::upstream) struct Files {
     ca: Option<Vec<u8>>,
-    client: Option<(Vec<u8>, Vec<u8>)>,
+    client: Option<KeyPair>,
     token: Option<Vec<u8>>,
+}
+
+/// The gateway's client certificate and its private key, in PEM.
+#[derive(Clone, PartialEq, Eq)]
+struct KeyPair {
+    cert: Vec<u8>,
+    key: Vec<u8>,
 }
 
 /// TLS configurations for one kind of connection each.
@@ -39,7 +46,10 @@ impl Files {
             token_file,
         } = credentials;
         let client = match (client_cert_file, client_key_file) {
-            (Some(cert), Some(key)) => Some((read(cert)?, read(key)?)),
+            (Some(cert), Some(key)) => Some(KeyPair {
+                cert: read(cert)?,
+                key: read(key)?,
+            }),
             (None, None) => None,
             _ => return Err(UpstreamError::HalfPair),
         };
@@ -96,7 +106,7 @@ impl Files {
         let cert_file = location(credentials.client_cert_file.as_ref());
         let key_file = location(credentials.client_key_file.as_ref());
         let client = self.client.as_ref().filter(|_| presents_certificate);
-        let identity = client.map(|(cert, key)| {
+        let identity = client.map(|KeyPair { cert, key }| {
             (
                 Pem {
                     file: &cert_file,

@@ -9,9 +9,15 @@ use sluice_core::runtime::workers::WorkerId;
 
 /// Connections by their number, which counts up as they are opened.
 pub(super) struct Index<C> {
-    all: BTreeMap<u64, (WorkerId, C)>,
+    all: BTreeMap<u64, Entry<C>>,
     /// Those with a free stream, for each worker.
     free: Vec<(WorkerId, BTreeMap<u64, C>)>,
+}
+
+/// A connection, and the worker that it belongs to.
+struct Entry<C> {
+    worker: WorkerId,
+    connection: C,
 }
 
 impl<C: Clone> Index<C> {
@@ -27,11 +33,11 @@ impl<C: Clone> Index<C> {
     }
 
     pub(super) fn get(&self, number: u64) -> Option<&C> {
-        self.all.get(&number).map(|(_, connection)| connection)
+        self.all.get(&number).map(|entry| &entry.connection)
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &C> {
-        self.all.values().map(|(_, connection)| connection)
+        self.all.values().map(|entry| &entry.connection)
     }
 
     /// The connections with a free stream, those of the worker `here` first.
@@ -45,20 +51,20 @@ impl<C: Clone> Index<C> {
         if self.free.iter().all(|(known, _)| *known != worker) {
             self.free.push((worker, BTreeMap::new()));
         }
-        self.all.insert(number, (worker, connection));
+        self.all.insert(number, Entry { worker, connection });
         self.set_free(number, true);
     }
 
     /// Does nothing for a connection that has been removed.
     pub(super) fn set_free(&mut self, number: u64, is_free: bool) {
-        if let Some((worker, connection)) = self.all.get(&number)
+        if let Some(Entry { worker, connection }) = self.all.get(&number)
             && let Some((_, free)) = self.free.iter_mut().find(|(known, _)| known == worker)
         {
             if is_free {
-                free.insert(number, connection.clone())
+                free.insert(number, connection.clone());
             } else {
-                free.remove(&number)
-            };
+                free.remove(&number);
+            }
         }
     }
 
