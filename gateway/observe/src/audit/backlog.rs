@@ -49,6 +49,8 @@ impl Backlog {
     /// Counts an event, unless the backlog has reached `limit`.
     pub(super) fn charge(&self, is_rejected: bool, bytes: usize, limit: usize) -> Option<Charge> {
         let all = bytes.max(CHARGE_MIN);
+        // The limit applies to the size before this event, so a large event is accepted whenever a
+        // small one would be.
         let add = |before| (before < limit).then_some(before + all);
         self.all
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)

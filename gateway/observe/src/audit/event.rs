@@ -12,12 +12,12 @@ use sluice_core::status::Stage;
 
 use super::response::ResponseSummary;
 
-/// How far a request is when it is written down.
+/// The stage of a request at which its event is recorded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EventStage {
     /// A long-running response has started; its end is another event.
     Started,
-    /// It is over.
+    /// The request has finished.
     #[default]
     Complete,
 }
@@ -25,58 +25,58 @@ pub enum EventStage {
 /// A finished request, or a tunnel that has begun.
 #[derive(Clone, Debug)]
 pub struct Event {
-    /// How far it is.
+    /// The stage at which the event was recorded.
     pub stage: EventStage,
     /// The request's number.
     pub id: RequestId,
-    /// When its head had been read, as time since the Unix epoch.
+    /// When the request headers had been read, as time since the Unix epoch.
     pub received: Duration,
-    /// From its head to its last byte.
+    /// The time from the request headers to the last byte of the response.
     pub took: Duration,
-    /// From its head to the answer's head, where one came.
+    /// The time from the request headers to the response headers, if there were any.
     pub head_took: Duration,
-    /// What it asked for; `None` when that could not be read.
+    /// The request's attributes; `None` if it could not be parsed.
     pub info: Option<RequestInfo>,
-    /// Method and URI as they came, for requests that could not be read.
+    /// The method and URI as received, for a request that could not be parsed.
     pub raw: Option<Box<(String, String)>>,
-    /// Who made it; `None` when that was not found out.
+    /// The user; `None` if the request was not authenticated.
     pub user: Option<Arc<UserInfo>>,
-    /// With `--as`, who really made it.
+    /// With `--as`, the real caller.
     pub impersonator: Option<Arc<UserInfo>>,
     /// The client's address.
     pub source: SocketAddr,
     /// Its user agent.
     pub user_agent: Option<HeaderValue>,
-    /// The answer's code.
+    /// The response's status code.
     pub code: u16,
-    /// Bytes of the answer's body, or those that a tunnel has carried to the client.
+    /// Bytes of the response body, or those that a tunnel has carried to the client.
     pub sent: u64,
     /// Bytes that a tunnel has carried from the client.
     pub taken: u64,
     /// Whether the response was cut off before its end.
     pub broken: bool,
-    /// What the phases added.
+    /// The annotations that the pipeline's stages added.
     pub facts: AuditAnnotations,
 }
 
-/// What the gateway's phases know beyond a kube-apiserver's audit.
+/// What the gateway records beyond a kube-apiserver's audit event.
 #[derive(Clone, Debug, Default)]
 pub struct AuditAnnotations {
     /// The cluster it went to.
     pub cluster: Option<Arc<str>>,
-    /// The endpoint that was asked last.
+    /// The endpoint that was tried last.
     pub endpoint: Option<Arc<str>>,
     /// How many endpoints or connections were tried.
     pub attempts: u32,
-    /// Bytes of its content, where its head says them.
+    /// The size of the request body, if its headers declare one.
     pub content_bytes: u64,
-    /// How long it stood in a rule's line.
+    /// How long the request waited in a rule's queue.
     pub waited: Option<Duration>,
     /// The flow rule that matched.
     pub rule: Option<Arc<str>>,
-    /// The phase that refused it, when the answer is the gateway's own.
+    /// The stage that rejected the request, if the response is the gateway's own.
     pub refused_by: Option<&'static str>,
-    /// Of which trace it is a part, where it is traced.
+    /// The request's trace, if it is traced.
     pub trace: Option<TraceId>,
     /// How a tunnel has ended, in a word.
     pub tunnel_end: Option<&'static str>,
@@ -84,7 +84,7 @@ pub struct AuditAnnotations {
     pub would_refuse: Vec<Arc<str>>,
 }
 
-/// Further facts of a request, beside its [`Event`].
+/// Further details of a request, beside its [`Event`].
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Details {
@@ -108,9 +108,9 @@ pub struct Details {
     pub before_forwarding: Option<Duration>,
     /// Dry runs that guards sent for it.
     pub dry_runs: u32,
-    /// Whether the sinks were told of its start; set by `Recorder::started`.
+    /// Whether the event of its start was queued; set by `Recorder::started`.
     pub is_open: bool,
-    /// What the response says of a created object or of an error.
+    /// The created object or the error that the response describes.
     pub response: Option<Box<ResponseSummary>>,
     /// For a successful write, the bytes that it stored in etcd.
     pub stored_bytes: Option<u64>,
@@ -135,23 +135,23 @@ impl Details {
 /// A change by an operator through the admin API.
 #[derive(Clone, Debug)]
 pub struct AdminChange {
-    /// When, as time since the Unix epoch.
+    /// The time of the change, since the Unix epoch.
     pub at: Duration,
-    /// Who: the certificate's user.
+    /// The user in the operator's certificate.
     pub user: String,
     /// Their groups.
     pub groups: Vec<String>,
-    /// From where.
+    /// The operator's address.
     pub source: Option<SocketAddr>,
     /// The admin API's path.
     pub path: String,
     /// What was done, in a word: `trip`, `reset`, `ramp`, `reload`, `drain`.
     pub verb: String,
-    /// To what.
+    /// The target of the change.
     pub target: String,
-    /// Why, as the operator said.
+    /// The reason that the operator gave.
     pub reason: String,
-    /// The answer's code.
+    /// The response's status code.
     pub code: u16,
 }
 

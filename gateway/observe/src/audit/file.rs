@@ -1,9 +1,9 @@
 //! The audit file: appended to, rotated by size, old ones removed.
 //!
-//! Rotated files carry the time of their rotation in their name, like a kube-apiserver's:
-//! `audit.log` becomes `audit-2026-01-31T13-00-00.000.log`. A disk that refuses does not stop the
-//! process: the refusal is logged once, what was lost is counted, and writing is tried again with
-//! each event. It leaves no partial line in a file. Standard output, pipes and devices are never rotated.
+//! As with a kube-apiserver, the name of a rotated file has the time of its rotation: `audit.log`
+//! becomes `audit-2026-01-31T13-00-00.000.log`. A write error does not stop the process. It is
+//! logged once, the lost events are counted, and writing is tried again with each event. No partial
+//! line is left in a file. Standard output, pipes and devices are never rotated.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Seek as _, SeekFrom, Write as _};
@@ -26,7 +26,7 @@ const BUFFER_BYTES: usize = 64 * 1024;
 /// therefore logged again only after more than a block has been written.
 const RECOVERY_BYTES: usize = 64 * 1024;
 
-/// Where, and how much is kept.
+/// The path of the audit file, and its rotation.
 #[derive(Clone, Debug)]
 pub struct FileOptions {
     /// The file, or `-` for standard output.
@@ -48,7 +48,7 @@ pub struct FileSink {
     failure: Option<String>,
     /// The bytes to write before another failure is logged.
     until_recovered: usize,
-    /// The line being written; kept for its room.
+    /// The line being written. The buffer is reused.
     text: Vec<u8>,
     /// Whole lines that are not in the file yet.
     buffer: Vec<u8>,
@@ -125,10 +125,10 @@ impl FileSink {
         Ok(())
     }
 
-    /// Begins a new file. One that cannot be moved is written on, and one that cannot be removed
-    /// stays: neither costs an event.
+    /// Starts a new file. If the old one cannot be renamed, writing continues there. Neither that
+    /// nor a failure to remove a file loses an event.
     fn rotate(&mut self) {
-        // Also where it fails: it is tried again when as much has been written once more.
+        // The size is reset even if the rotation fails, so the next try comes after as many bytes.
         self.written = 0;
         let path = &self.options.path;
         if let Err(error) = std::fs::rename(path, rotated_name(path)) {
@@ -147,7 +147,7 @@ impl FileSink {
         old.sort();
         let surplus = old.len().saturating_sub(self.options.backups_max);
         let removed = old.iter().take(surplus).map(std::fs::remove_file);
-        // One that stays does not keep the others.
+        // A file that cannot be removed does not keep the others from being removed.
         removed.fold(Ok(()), std::io::Result::and)
     }
 }
@@ -270,7 +270,7 @@ fn open(path: &Path) -> std::io::Result<(File, u64)> {
             .mode(0o750)
             .create(directory)?;
     }
-    // Addresses hold the commands of sessions. The group is for who ships the file.
+    // URIs contain the commands of exec sessions. The group may read, for log shippers.
     let file = OpenOptions::new()
         .create(true)
         .append(true)

@@ -39,15 +39,18 @@ pub(super) fn line(out: &mut Vec<u8>, event: &Event, details: &Details) {
         audit_id: Text(Uuid::from_u128(event.id.0)),
         request_uri: uri.map(masked),
         verb,
-        object_ref: resource.map(|info| ObjectRef(info, response)),
+        object_ref: resource.map(|info| ObjectRef { info, response }),
         user: user.map(User::from).unwrap_or_default(),
         impersonated_user: impersonated.map(User::from),
         source_ips: [Some(event.source.ip()), details.proxy],
         user_agent: event.agent(),
-        response_status: Status(event.code, response),
+        response_status: Status {
+            code: event.code,
+            response,
+        },
         request_received_timestamp: MicroTime(event.received),
         stage_timestamp: MicroTime(event.received + event.took),
-        annotations: Annotations(event, details),
+        annotations: Annotations { event, details },
     };
     append(out, &line);
 }
@@ -70,7 +73,10 @@ pub(super) fn admin_line(out: &mut Vec<u8>, change: &AdminChange) {
         impersonated_user: None,
         source_ips: [change.source.map(|source| source.ip()), None],
         user_agent: None,
-        response_status: Status(change.code, None),
+        response_status: Status {
+            code: change.code,
+            response: None,
+        },
         request_received_timestamp: MicroTime(change.at),
         stage_timestamp: MicroTime(change.at),
         annotations: AdminAnnotations {
@@ -141,11 +147,15 @@ struct Line<'a, A> {
     annotations: A,
 }
 
-struct ObjectRef<'a>(&'a RequestInfo, Option<&'a ResponseSummary>);
+/// The `objectRef` of an audit event.
+struct ObjectRef<'a> {
+    info: &'a RequestInfo,
+    response: Option<&'a ResponseSummary>,
+}
 
 impl Serialize for ObjectRef<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let ObjectRef(info, response) = self;
+        let ObjectRef { info, response } = self;
         let name = match (info.name(), response) {
             ("", Some(response)) => response.name.as_str(),
             (name, _) => name,
@@ -186,14 +196,18 @@ impl<'a> From<&'a UserInfo> for User<'a> {
     }
 }
 
-struct Status<'a>(u16, Option<&'a ResponseSummary>);
+/// The `responseStatus` of an audit event.
+struct Status<'a> {
+    code: u16,
+    response: Option<&'a ResponseSummary>,
+}
 
 #[derive(Serialize)]
 struct Empty {}
 
 impl Serialize for Status<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Status(code, response) = *self;
+        let Status { code, response } = *self;
         let mut status = serializer.serialize_map(None)?;
         status.serialize_entry("metadata", &Empty {})?;
         if let Some(failure) = response.filter(|_| code >= 400) {
@@ -207,11 +221,14 @@ impl Serialize for Status<'_> {
     }
 }
 
-struct Annotations<'a>(&'a Event, &'a Details);
+struct Annotations<'a> {
+    event: &'a Event,
+    details: &'a Details,
+}
 
 impl Serialize for Annotations<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Annotations(event, details) = self;
+        let Annotations { event, details } = self;
         let facts = &event.facts;
         let flag = |is_set: bool| is_set.then_some("true");
         let count = |number: u64| (number > 0).then_some(Text(number));

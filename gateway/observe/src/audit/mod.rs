@@ -1,9 +1,8 @@
-//! One event a request, in the `audit.k8s.io/v1` format, with the gateway's facts as annotations.
+//! Audit events in the `audit.k8s.io/v1` format, with the gateway's details as annotations.
 //!
-//! A request hands a value over when its last byte is gone; formatting and writing happen on a
-//! thread of their own. The queue is bounded: a disk that cannot keep up costs events, which are
-//! counted and said, and never a request. It knows requests and users, and neither limits nor
-//! upstreams: those are facts it is told.
+//! A request queues its event after its last byte, and a separate thread formats and writes it. The
+//! queue is bounded. If the disk cannot keep up, events are dropped, counted and logged, and no
+//! request waits. This module knows requests and users, but does not depend on limits or upstreams.
 
 mod backlog;
 mod event;

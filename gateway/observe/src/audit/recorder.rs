@@ -20,25 +20,25 @@ use super::stored::{LastWrites, StoredMeter};
 
 const WRITER_IS_BEHIND: &str = "the writer cannot keep up";
 
-/// Bytes a second of events without a user: a hundred failed logins.
-const STRANGERS_BYTES_MAX: u64 = 64 << 10;
+/// The bytes per second allowed for events without a user, which is about a hundred failed logins.
+const UNAUTHENTICATED_BYTES_MAX: u64 = 64 << 10;
 
-/// What an event takes beside its texts.
+/// The size of an event without its strings.
 const EVENT_BYTES: usize = 512;
 
-/// How long the writer lets events gather once one has come: a waking a request would cost more
-/// than writing its line, and a process that is killed has lost no more than this.
+/// How long the writer collects events after the first. Waking it for each request would cost more
+/// than writing the line. A killed process loses the events of this period.
 const GATHER: Duration = Duration::from_millis(100);
 
-/// Events for which it waits no longer: where it shares a core with requests, they stand still
-/// while a batch is written, and 512 showed in their 99th percentile.
+/// The batch size at which the writer stops collecting. Requests on the same core wait while a
+/// batch is written, and batches of 512 raised their 99th percentile.
 const GATHERED_MAX: usize = 128;
 
 /// Where events go. Called from one thread only.
 pub trait Sink: Send {
     /// Takes a finished request.
     fn event(&mut self, event: &Event);
-    /// Takes a finished request with its further facts.
+    /// Takes a finished request with its details.
     fn detailed_event(&mut self, event: &Event, _details: &Details) {
         self.event(event);
     }
@@ -51,9 +51,9 @@ pub trait Sink: Send {
     }
     /// Takes a change by an operator.
     fn admin(&mut self, change: &AdminChange);
-    /// Makes what was taken visible to others.
+    /// Writes out buffered events, so that readers see them.
     fn flush(&mut self);
-    /// Events it had to give up since it was last asked.
+    /// The number of events that it has lost since the last call.
     fn take_lost(&mut self) -> u64 {
         0
     }
@@ -73,36 +73,42 @@ enum Message {
 #[derive(Clone)]
 pub struct Recorder {
     shared: Arc<Shared>,
-    /// Tells the writer when the last handle is gone.
+    /// Closes the queue when the last handle is dropped.
     _open: Arc<Open>,
     blocks: bool,
     has_sinks: bool,
     wants_responses: bool,
 }
 
-/// What handles and writer share.
+/// The state that the handles share with the writer.
 struct Shared {
-    strangers: LogRateLimit,
+    unauthenticated: LogRateLimit,
     queue: Mutex<Queue>,
-    /// Rung when the queue is no longer empty, and when the writer shall not let it grow.
-    bell: Condvar,
+    /// Wakes the writer when the queue is no longer empty, and when it must stop collecting.
+    wakeup: Condvar,
     dropped: AtomicU64,
     /// See [`Recorder::last_loss`].
     last_loss: Mutex<Option<Instant>>,
     backlog: Backlog,
-    /// Of the last events that were to be written, some were not.
+    /// Whether a sink lost events of the last batch.
     is_failing: AtomicBool,
     /// See [`Sink::failure`].
     failure: Mutex<Option<String>>,
     last_writes: LastWrites,
-    /// What the profiles count without an event.
+    /// Counts for the profiles that no event carries.
     unreported: OnceLock<Arc<Pending>>,
     next: OnceLock<Recorder>,
 }
 
+/// A message, and the part of the backlog that is released once it is written.
+struct Queued {
+    message: Message,
+    charge: Charge,
+}
+
 #[derive(Default)]
 struct Queue {
-    messages: Vec<(Message, Charge)>,
+    messages: Vec<Queued>,
     is_hurried: bool,
     is_closed: bool,
 }
@@ -112,7 +118,7 @@ struct Open(Arc<Shared>);
 impl Drop for Open {
     fn drop(&mut self) {
         self.0.queue.lock().is_closed = true;
-        self.0.bell.notify_one();
+        self.0.wakeup.notify_one();
     }
 }
 
@@ -132,8 +138,8 @@ impl Recorder {
         self
     }
 
-    /// Refuses a request whose event would be lost, where that was asked for. The events of these
-    /// refusals find out when the disk takes them again.
+    /// In blocking mode, rejects a request whose event would be lost. These rejections have events
+    /// too, and writing those shows when the disk has recovered.
     #[doc(hidden)]
     pub fn admit(&self) -> Result<(), Refusal> {
         self.admit_below(backlog::REFUSE_READS)
@@ -158,7 +164,7 @@ impl Recorder {
     fn admit_below(&self, limit: usize) -> Result<(), Refusal> {
         let own = &self.shared.backlog;
         let next = self.shared.next.get();
-        // What waits here will need room in the next queue too.
+        // The events of served requests in this queue will need capacity in the next queue too.
         let later = || next.map_or(0, |next| next.shared.backlog.bytes() + own.served_bytes());
         let is_behind = || own.bytes().max(later()) >= limit;
         if self.blocks && (self.shared.is_failing.load(Ordering::Relaxed) || is_behind()) {
@@ -173,7 +179,7 @@ impl Recorder {
         self.detailed_event(event, Details::default());
     }
 
-    /// As [`Recorder::event`], with further facts.
+    /// As [`Recorder::event`], with details.
     pub fn detailed_event(&self, event: impl Into<Box<Event>>, details: Details) {
         if let Err(why) = self.enqueue(event.into(), details) {
             self.shared.lose(1, why);
@@ -222,7 +228,12 @@ impl Recorder {
         if !self.has_sinks {
             return Ok(());
         }
-        if event.user.is_none() && !self.shared.strangers.take(size(&event, &details) as u64) {
+        if event.user.is_none()
+            && !self
+                .shared
+                .unauthenticated
+                .take(size(&event, &details) as u64)
+        {
             if let Some(pending) = self.shared.unreported.get()
                 && event.failed_authentication()
             {
@@ -242,15 +253,20 @@ impl Recorder {
         // A write that has timed out at an apiserver may have been applied.
         let may_be_applied = is_write && event.facts.endpoint.is_some();
         let is_rejected = event.facts.refused_by.is_some() && !may_be_applied;
-        let limit = match is_rejected {
-            true => backlog::DROP_REJECTED,
-            false if is_write || (self.blocks && !is_end) => backlog::FULL,
-            false => backlog::DROP_READS,
+        // The least valuable events are dropped first. A blocking recorder rejects new requests
+        // instead, so it keeps the event of every read that it has admitted, except for the end of
+        // a stream.
+        let limit = if is_rejected {
+            backlog::DROP_REJECTED
+        } else if is_write || (self.blocks && !is_end) {
+            backlog::FULL
+        } else {
+            backlog::DROP_READS
         };
         let bytes = size(&event, &details);
         let charge = match self.shared.backlog.charge(is_rejected, bytes, limit) {
             Some(charge) => charge,
-            // Not counted, so that watches that end together leave the room for writes.
+            // It is not charged, so that watches that end together leave the capacity to writes.
             None if is_end && force => Charge::default(),
             None => return Err(self.shared.overflow()),
         };
@@ -266,7 +282,8 @@ impl Recorder {
         }
     }
 
-    /// Events that were lost: the queue was full, strangers made too many, or a file could not be written.
+    /// The number of events that were lost to a full queue, the limit on unauthenticated clients,
+    /// or a file that could not be written.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         let later = self.shared.next.get().map_or(0, Recorder::dropped);
@@ -295,31 +312,34 @@ impl Recorder {
     pub fn flush(&self, limit: Duration) {
         let (done, wait) = sync_channel(1);
         self.shared.hurry(Some(Message::Flush(done)));
-        // A writer that does not answer in time has been given its chance.
+        // A timeout is ignored, because a stuck writer must not keep the process from exiting.
         let _ = wait.recv_timeout(limit);
     }
 
     fn send(&self, message: Message, charge: Charge) {
         let mut queue = self.shared.queue.lock();
-        queue.messages.push((message, charge));
+        queue.messages.push(Queued { message, charge });
         let length = queue.messages.len();
         drop(queue);
+        // The writer waits for the first message and then for a full batch, so no other length
+        // needs to wake it.
         if length == 1 || length == GATHERED_MAX {
-            self.shared.bell.notify_one();
+            self.shared.wakeup.notify_one();
         }
     }
 }
 
 impl Shared {
-    /// Waits for events, and takes what has gathered; nothing when no more will come.
-    fn take(&self, batch: &mut Vec<(Message, Charge)>) {
+    /// Waits for messages and moves them into `batch`, which stays empty once the queue is closed
+    /// and drained.
+    fn take(&self, batch: &mut Vec<Queued>) {
         let mut queue = self.queue.lock();
         let is_idle = |queue: &mut Queue| queue.messages.is_empty() && !queue.is_closed;
-        self.bell.wait_while(&mut queue, is_idle);
+        self.wakeup.wait_while(&mut queue, is_idle);
         let may_gather = |queue: &mut Queue| {
             queue.messages.len() < GATHERED_MAX && !queue.is_hurried && !queue.is_closed
         };
-        self.bell.wait_while_for(&mut queue, may_gather, GATHER);
+        self.wakeup.wait_while_for(&mut queue, may_gather, GATHER);
         std::mem::swap(batch, &mut queue.messages);
         queue.is_hurried = false;
     }
@@ -327,10 +347,13 @@ impl Shared {
     /// Makes the writer take its queue now, with `last` at the end.
     fn hurry(&self, last: Option<Message>) {
         let mut queue = self.queue.lock();
-        let last = last.map(|message| (message, Charge::default()));
+        let last = last.map(|message| Queued {
+            message,
+            charge: Charge::default(),
+        });
         queue.messages.extend(last);
         queue.is_hurried = true;
-        self.bell.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Notes that the queue has refused an event, and returns the reason.
@@ -342,16 +365,16 @@ impl Shared {
     fn lose(&self, count: u64, why: &str) {
         let before = self.dropped.fetch_add(count, Ordering::Relaxed);
         let lost = before + count;
-        // At each doubling: a flood of losses must not be one of lines.
+        // Logging only when the count passes a power of two keeps losses from flooding the log.
         if before.checked_ilog2() != lost.checked_ilog2() {
             tracing::error!(lost, "audit events are lost: {why}");
         }
     }
 }
 
-/// About what a waiting event takes.
+/// Estimates the memory of a queued event, in bytes.
 fn size(event: &Event, details: &Details) -> usize {
-    // As it came, and decoded.
+    // The URI is stored twice, as received and decoded.
     let info = event
         .info
         .as_ref()
@@ -375,9 +398,9 @@ fn size(event: &Event, details: &Details) -> usize {
 /// When the thread cannot be started.
 pub fn spawn(sinks: Vec<Box<dyn Sink>>) -> std::io::Result<Recorder> {
     let shared = Arc::new(Shared {
-        strangers: LogRateLimit::per_second(STRANGERS_BYTES_MAX),
+        unauthenticated: LogRateLimit::per_second(UNAUTHENTICATED_BYTES_MAX),
         queue: Mutex::default(),
-        bell: Condvar::new(),
+        wakeup: Condvar::new(),
         dropped: AtomicU64::new(0),
         last_loss: Mutex::default(),
         backlog: Backlog::default(),
@@ -418,12 +441,12 @@ impl Writer {
             if batch.is_empty() {
                 return;
             }
-            for (message, charge) in batch.drain(..) {
+            for Queued { message, charge } in batch.drain(..) {
                 self.write(message);
                 self.shared.backlog.release(charge);
             }
             self.flush();
-            // These events have gathered once already.
+            // These events have already waited for one batch, so the next writer takes them now.
             if let Some(next) = self.shared.next.get() {
                 next.shared.hurry(None);
             }
@@ -433,6 +456,7 @@ impl Writer {
                 *self.shared.last_loss.lock() = Some(clock::now());
             }
             let failure = self.sinks.iter().find_map(|sink| sink.failure());
+            // A sink that reports a failure has logged it, so its losses are only counted.
             if failure.is_some() {
                 self.shared.dropped.fetch_add(lost, Ordering::Relaxed);
             } else if lost > 0 {
@@ -469,10 +493,11 @@ impl Writer {
             }
             Message::Flush(done) => {
                 self.flush();
+                // The last writer in the chain confirms the flush, after all sinks have written.
                 if let Some(next) = self.shared.next.get() {
                     return next.shared.hurry(Some(Message::Flush(done)));
                 }
-                // Whoever asked may have stopped waiting.
+                // The caller of `flush` may have timed out.
                 let _ = done.try_send(());
             }
         }

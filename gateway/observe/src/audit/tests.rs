@@ -112,7 +112,7 @@ fn a_file_is_rotated_and_old_ones_go() {
     }
 }
 
-/// A sink that does not answer until it is let go.
+/// A sink that blocks until it is released.
 struct Stuck(std::sync::mpsc::Receiver<()>);
 
 impl Sink for Stuck {
@@ -215,7 +215,7 @@ fn events_that_a_full_disk_refuses_are_counted() {
         recorder.event(event("/api/v1/pods"));
     }
     recorder.flush(Duration::from_secs(10));
-    // The second time the writer has told of the first.
+    // The writer counts a batch's losses after confirming its flush, so this needs a second one.
     recorder.flush(Duration::from_secs(10));
     assert_eq!(recorder.dropped(), 3);
 }

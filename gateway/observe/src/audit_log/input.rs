@@ -93,17 +93,21 @@ impl Input {
             Box::new(File::open(&self.path).map_err(LogError::at(&self.path))?)
         };
         let name = self.path.display().to_string();
-        unpack(&name, &mut Counted(raw, on_read), 0, visit);
+        unpack(&name, &mut Counted { raw, on_read }, 0, visit);
         Ok(())
     }
 }
 
-struct Counted<'a>(Box<dyn Read>, &'a dyn Fn(usize) -> bool);
+/// Reports the length of each read, and ends the input if `on_read` returns false.
+struct Counted<'a> {
+    raw: Box<dyn Read>,
+    on_read: &'a dyn Fn(usize) -> bool,
+}
 
 impl Read for Counted<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let length = self.0.read(buffer)?;
-        Ok(if (self.1)(length) { length } else { 0 })
+        let length = self.raw.read(buffer)?;
+        Ok(if (self.on_read)(length) { length } else { 0 })
     }
 }
 

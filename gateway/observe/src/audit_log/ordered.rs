@@ -70,11 +70,17 @@ impl Request {
     }
 }
 
+/// Orders requests by time, then by position in the log.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SortKey {
+    at: Duration,
+    position: u64,
+}
+
 /// Sorts entries within a window, and passes them on.
 pub struct Ordered<F> {
     visit: F,
-    /// By time, then by position in the log.
-    held: BTreeMap<(Duration, u64), Box<Request>>,
+    held: BTreeMap<SortKey, Box<Request>>,
     users: HashMap<u64, Arc<UserInfo>, RandomState>,
     position: u64,
     clock: Duration,
@@ -118,8 +124,11 @@ impl<F: FnMut(&Request)> Ordered<F> {
             has_query: sample.has_query,
         };
         self.position += 1;
-        self.held
-            .insert((request.at, self.position), Box::new(request));
+        let key = SortKey {
+            at: request.at,
+            position: self.position,
+        };
+        self.held.insert(key, Box::new(request));
         if self.held.len() > HELD_MAX {
             self.release();
         }

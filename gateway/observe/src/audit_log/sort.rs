@@ -92,7 +92,15 @@ impl Sorter {
 
 fn merge(file: &File, runs: &[Range<u64>], memory: usize, visit: &mut Visit<'_>) -> io::Result<()> {
     let capacity = (memory / runs.len()).clamp(BUFFER_MIN, BUFFER_MAX);
-    let open = |run: &Range<u64>| BufReader::with_capacity(capacity, Run(file, run.clone()));
+    let open = |run: &Range<u64>| {
+        BufReader::with_capacity(
+            capacity,
+            Run {
+                file,
+                rest: run.clone(),
+            },
+        )
+    };
     let mut readers: Vec<_> = runs.iter().map(open).collect();
     let mut heads = BinaryHeap::new();
     for (number, reader) in readers.iter_mut().enumerate() {
@@ -124,11 +132,14 @@ fn read_record(reader: &mut BufReader<Run<'_>>, record: &mut Vec<u8>) -> io::Res
 }
 
 /// The unread part of one run.
-struct Run<'a>(&'a File, Range<u64>);
+struct Run<'a> {
+    file: &'a File,
+    rest: Range<u64>,
+}
 
 impl Read for Run<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Run(file, rest) = self;
+        let Run { file, rest } = self;
         let left = usize::try_from(rest.end - rest.start).unwrap_or(usize::MAX);
         let (buffer, _) = buffer.split_at_mut(left.min(buffer.len()));
         let length = file.read_at(buffer, rest.start)?;

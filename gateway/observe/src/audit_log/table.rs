@@ -119,12 +119,16 @@ fn scan_aks_row(cells: &Cells<'_, '_>, found: &mut Found<'_>) {
     }
 }
 
+/// A cell that holds JSON, with its column for error messages.
+struct JsonCell<'a> {
+    column: &'static str,
+    text: Option<Cow<'a, str>>,
+}
+
 fn visit_aks_row(cells: &Cells<'_, '_>, found: &mut Found<'_>) -> Result<(), Skip> {
-    fn parse<'a, T: Deserialize<'a>>(
-        cell: &'a (&'static str, Option<Cow<'_, str>>),
-    ) -> Result<Option<T>, Skip> {
-        let value = cell.1.as_deref().map(serde_json::from_str).transpose();
-        value.map_err(|it| Skip::Cell(cell.0, Box::new(Skip::json(&it))))
+    fn parse<'a, T: Deserialize<'a>>(cell: &'a JsonCell<'_>) -> Result<Option<T>, Skip> {
+        let value = cell.text.as_deref().map(serde_json::from_str).transpose();
+        value.map_err(|it| Skip::Cell(cell.column, Box::new(Skip::json(&it))))
     }
     let required = |name: &'static str| cells(name).ok_or(Skip::NoColumn(name));
     let optional = |name: &str| cells(name).unwrap_or_default();
@@ -135,7 +139,10 @@ fn visit_aks_row(cells: &Cells<'_, '_>, found: &mut Found<'_>) -> Result<(), Ski
         "SourceIps",
         "Annotations",
     ]
-    .map(|name| (name, cells(name)));
+    .map(|column| JsonCell {
+        column,
+        text: cells(column),
+    });
     let user: Option<User<'_>> = parse(&user)?;
     let impersonated: Option<User<'_>> = parse(&impersonated)?;
     let status: Option<Status<'_>> = parse(&status)?;

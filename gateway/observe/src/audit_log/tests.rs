@@ -60,14 +60,14 @@ fn visit(files: &[&[u8]], visit: &mut dyn FnMut(&Entry<'_>)) -> Result<LogSummar
 fn read(files: &[&[u8]]) -> (Vec<String>, LogSummary) {
     let mut seen = Vec::new();
     let summary = visit(files, &mut |entry| {
-        let it = &entry.sample;
-        assert_eq!(it.source, Some([192, 0, 2, 1].into()));
+        let sample = &entry.sample;
+        assert_eq!(sample.source, Some([192, 0, 2, 1].into()));
         seen.push(format!(
             "{} {} {} {:?}",
-            it.client,
-            it.info.verb(),
-            it.info.resource(),
-            it.phase
+            sample.client,
+            sample.info.verb(),
+            sample.info.resource(),
+            sample.phase
         ));
     });
     (seen, summary.unwrap())
@@ -197,18 +197,18 @@ fn query_results_give_the_same_requests() {
         ),
         (
             "logcli",
-            lines(&all, |it| {
-                format!("2026-03-02T10:00:00Z {{job=\"audit\"}} {it}")
+            lines(&all, |event| {
+                format!("2026-03-02T10:00:00Z {{job=\"audit\"}} {event}")
             }),
         ),
         (
             "no labels",
-            lines(&all, |it| format!("2026-03-02T10:00:00Z {{}} {it}")),
+            lines(&all, |event| format!("2026-03-02T10:00:00Z {{}} {event}")),
         ),
         (
             "jsonl",
-            lines(&all, |it| {
-                json!({"labels": {}, "line": it.to_string()}).to_string()
+            lines(&all, |event| {
+                json!({"labels": {}, "line": event.to_string()}).to_string()
             }),
         ),
     ] {
@@ -238,10 +238,17 @@ fn the_aks_table_gives_the_same_requests() {
     ];
     let all = events();
     let text = |it: &Value| it.as_str().map_or_else(|| it.to_string(), str::to_owned);
-    let rows = || all.iter().map(|it| fields.map(|name| text(&it[name])));
-    let nested = all
-        .iter()
-        .map(|it| Value::from_iter(header.into_iter().zip(fields.map(|name| it[name].clone()))));
+    let rows = || {
+        all.iter()
+            .map(|event| fields.map(|name| text(&event[name])))
+    };
+    let nested = all.iter().map(|event| {
+        Value::from_iter(
+            header
+                .into_iter()
+                .zip(fields.map(|name| event[name].clone())),
+        )
+    });
     let quoted = rows().map(|row| {
         let missing = ("ResponseStatus", "None".to_owned());
         Value::from_iter(header.into_iter().zip(row).chain([missing]))
@@ -311,8 +318,8 @@ fn a_broken_element_costs_no_others() {
 fn an_event_counts_once_but_requests_may_share_an_id() {
     let all = events();
     let plain = lines(&all, Value::to_string);
-    let azure = lines(&all[4..], |it| {
-        json!({"properties": {"log": it.to_string()}}).to_string()
+    let azure = lines(&all[4..], |event| {
+        json!({"properties": {"log": event.to_string()}}).to_string()
     });
     let (seen, summary) = read(&[plain.as_bytes(), &gzip(&plain), azure.as_bytes()]);
     assert_eq!(seen, EXPECTED);

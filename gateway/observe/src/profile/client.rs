@@ -65,7 +65,7 @@ impl Mean {
         let idle = second.saturating_sub(self.next) as f32;
         self.next = self.next.max(second);
         if idle > 0.0 {
-            // A plain mean until an hour is full, and an exponential one after that.
+            // The mean is arithmetic until it covers an hour, and exponential after that.
             let filling = idle.min(HOUR as f32 - self.seconds).max(0.0);
             let kept =
                 self.seconds / (self.seconds + filling) * ((filling - idle) / HOUR as f32).exp();
@@ -113,13 +113,19 @@ type Rows = HashMap<u64, Box<Row>, RandomState>;
 pub(super) struct Detail {
     /// By the hash of the key, so that a lookup builds no strings.
     pub(super) rows: Rows,
-    /// With their requests, the latest first.
-    pub(super) agents: Vec<(Box<str>, u64)>,
+    /// The most recently used comes first.
+    pub(super) agents: Vec<Agent>,
     pub(super) sources: Sources,
     pub(super) pods: Pods,
     pub(super) clusters: HashMap<Box<str>, Box<Meter>, RandomState>,
     stored: Period,
     pub(super) timeline: Timeline,
+}
+
+/// A user agent of a client.
+pub(super) struct Agent {
+    pub(super) name: Box<str>,
+    pub(super) requests: u64,
 }
 
 /// How a client's flag changed in a second.
@@ -308,7 +314,8 @@ impl Detail {
         &mut self,
         sample: &Sample<'_>,
         second: u64,
-        (totals, step): (Counts, Step),
+        totals: Counts,
+        step: Step,
         is_flagged: bool,
     ) {
         let row = row_of(&mut self.rows, RowKey::of(sample));
@@ -343,19 +350,22 @@ impl Detail {
     }
 
     fn count_agent(&mut self, agent: &str) {
-        let known = self.agents.iter().position(|(name, _)| **name == *agent);
+        let known = self.agents.iter().position(|known| *known.name == *agent);
         let at = known.unwrap_or_else(|| {
             if self.agents.len() >= AGENTS_MAX {
                 self.agents
-                    .sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+                    .sort_by_key(|known| std::cmp::Reverse(known.requests));
                 self.agents.pop();
             }
-            self.agents.push((agent.into(), 0));
+            self.agents.push(Agent {
+                name: agent.into(),
+                requests: 0,
+            });
             self.agents.len() - 1
         });
         self.agents.swap(0, at);
-        if let Some((_, count)) = self.agents.first_mut() {
-            *count += 1;
+        if let Some(latest) = self.agents.first_mut() {
+            latest.requests += 1;
         }
     }
 }

@@ -89,6 +89,12 @@ pub struct Counters {
     pub late: u64,
 }
 
+/// A flag that has ended, which the report of a log still shows.
+pub(super) struct PastFlag {
+    pub(super) client: Arc<str>,
+    pub(super) flag: Flag,
+}
+
 /// All clients together.
 #[derive(Default)]
 pub(super) struct Total {
@@ -111,7 +117,7 @@ pub(super) struct Engine {
     /// The current second, and the earliest one; 0 before the first sample.
     pub(super) second: u64,
     pub(super) first_second: u64,
-    pub(super) past: Vec<(Arc<str>, Flag)>,
+    pub(super) past: Vec<PastFlag>,
     pub(super) counters: Counters,
     /// Whether any client has had a baseline.
     has_baselines: bool,
@@ -154,7 +160,7 @@ impl Engine {
             client.first_seen = client.first_seen.min(at);
             client.last_seen = client.last_seen.max(at);
             if let Some(detail) = &mut client.detail {
-                detail.observe(sample, second, (totals, step), client.flag.is_some());
+                detail.observe(sample, second, totals, step, client.flag.is_some());
             }
         });
     }
@@ -279,7 +285,7 @@ impl Engine {
         let second = self.second;
         let detailed = self.clients.iter_mut().filter(|it| it.detail.is_some());
         let mut detailed: Vec<_> = detailed.map(|it| (it.score(second), it)).collect();
-        detailed.sort_by(|a, b| a.0.total_cmp(&b.0));
+        detailed.sort_by(|(a, _), (b, _)| a.total_cmp(b));
         for (score, client) in detailed {
             if self.detailed <= low_water(detailed_max) && self.rows <= low_water(rows_max) {
                 break;
@@ -287,7 +293,7 @@ impl Engine {
             self.rows -= client.detail.take().map_or(0, |it| it.rows.len());
             self.detailed -= 1;
             self.counters.evicted += 1;
-            // Well above, or equal clients would keep displacing each other.
+            // The bar is well above this score, or equal clients would keep displacing each other.
             self.bar = score * 2.0;
         }
     }
@@ -405,9 +411,13 @@ impl Engine {
                 }
             }
             Change::Cleared(flag) if self.settings.is_log => {
-                self.past.push((Arc::clone(&client.name), *flag));
+                self.past.push(PastFlag {
+                    client: Arc::clone(&client.name),
+                    flag: *flag,
+                });
                 if self.past.len() >= 2 * PAST_MAX {
-                    self.past.sort_by(|a, b| b.1.peak.total_cmp(&a.1.peak));
+                    self.past
+                        .sort_by(|a, b| b.flag.peak.total_cmp(&a.flag.peak));
                     self.past.truncate(PAST_MAX);
                 }
             }

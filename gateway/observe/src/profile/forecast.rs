@@ -28,6 +28,13 @@ struct Peak {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct DailyPeaks(VecDeque<Peak>);
 
+/// The peak load of a complete day.
+struct PastDay {
+    /// In days before today.
+    age: u64,
+    load: f64,
+}
+
 impl DailyPeaks {
     pub(super) fn add(&mut self, time: u64, load: f32) {
         match self.0.back_mut() {
@@ -50,19 +57,20 @@ impl DailyPeaks {
     /// Theil-Sen estimator. It compares only equal weekdays, and a few floods do not move it.
     fn trend(&self, now: u64) -> Option<(f64, f64)> {
         let complete = self.0.iter().filter(|peak| peak.time / DAY < now / DAY);
-        let days = Vec::from_iter(
-            complete.map(|peak| (now / DAY - peak.time / DAY, f64::from(peak.load))),
-        );
+        let days = Vec::from_iter(complete.map(|peak| PastDay {
+            age: now / DAY - peak.time / DAY,
+            load: f64::from(peak.load),
+        }));
         if days.len() < DAYS_MIN {
             return None;
         }
         let same_weekday = |age: u64| {
             days.iter()
-                .filter(move |day| day.0 % WEEK_DAYS == age % WEEK_DAYS)
+                .filter(move |day| day.age % WEEK_DAYS == age % WEEK_DAYS)
         };
-        let slopes = Vec::from_iter(days.iter().flat_map(|&(age, load)| {
-            let later = same_weekday(age).filter(move |day| day.0 < age);
-            later.map(move |day| (day.1 - load) / (age - day.0) as f64)
+        let slopes = Vec::from_iter(days.iter().flat_map(|&PastDay { age, load }| {
+            let later = same_weekday(age).filter(move |day| day.age < age);
+            later.map(move |day| (day.load - load) / (age - day.age) as f64)
         }));
         let typical = median(slopes.clone())?;
         let agreeing = slopes
@@ -71,7 +79,7 @@ impl DailyPeaks {
             .count();
         let is_trend = agreeing as f64 >= slopes.len() as f64 * AGREEMENT_MIN;
         let slope = if is_trend { typical } else { 0.0 };
-        let as_of_today = |&(age, load): &(u64, f64)| load + slope * age as f64;
+        let as_of_today = |day: &PastDay| day.load + slope * day.age as f64;
         let levels =
             (0..WEEK_DAYS).filter_map(|age| median(same_weekday(age).map(as_of_today).collect()));
         Some((levels.reduce(f64::max)?, slope))

@@ -26,6 +26,26 @@ pub(super) struct Level {
     pub(super) load: f32,
 }
 
+/// The peaks of one period. The state file stores them as a pair.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(from = "(u64, PeakCounts)", into = "(u64, PeakCounts)")]
+struct PeriodPeaks {
+    period: u64,
+    peaks: PeakCounts,
+}
+
+impl From<(u64, PeakCounts)> for PeriodPeaks {
+    fn from((period, peaks): (u64, PeakCounts)) -> Self {
+        PeriodPeaks { period, peaks }
+    }
+}
+
+impl From<PeriodPeaks> for (u64, PeakCounts) {
+    fn from(recent: PeriodPeaks) -> Self {
+        (recent.period, recent.peaks)
+    }
+}
+
 /// The most requests of one verb and resource in one period.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -88,7 +108,7 @@ pub(super) struct History {
     /// By period, the peaks that a flag can still discard: a flood is flagged seconds after it
     /// begins. At most two periods are that recent.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
-    recent_peaks: VecDeque<(u64, PeakCounts)>,
+    recent_peaks: VecDeque<PeriodPeaks>,
     /// The peaks since the load became elevated, which a flag discards as the start of its flood.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     elevated_peaks: Option<PeakCounts>,
@@ -127,9 +147,12 @@ impl History {
         let period = second / Peaks::SECONDS;
         match self.recent_peaks.back_mut() {
             _ if is_flagged => {}
-            // A later period, if the clock was set back.
-            Some((newest, peaks)) if *newest >= period => *peaks = peaks.max(counts),
-            _ => self.recent_peaks.push_back((period, counts)),
+            // The newest period is later than this one if the clock was set back.
+            Some(newest) if newest.period >= period => newest.peaks = newest.peaks.max(counts),
+            _ => self.recent_peaks.push_back(PeriodPeaks {
+                period,
+                peaks: counts,
+            }),
         }
     }
 
@@ -161,8 +184,11 @@ impl History {
 
     fn keep_older_peaks(&mut self, second: u64) {
         let first_recent = second.saturating_sub(WINDOW) / Peaks::SECONDS;
-        while let Some((_, peaks)) = self.recent_peaks.pop_front_if(|it| it.0 < first_recent) {
-            self.keep_peaks(peaks);
+        while let Some(older) = self
+            .recent_peaks
+            .pop_front_if(|it| it.period < first_recent)
+        {
+            self.keep_peaks(older.peaks);
         }
     }
 
@@ -244,12 +270,14 @@ impl History {
             Periods::Unflagged => hour.unflagged_peaks.unwrap_or(hour.peaks),
         });
         let mut peaks = Peaks::default();
-        let recent = self.recent_peaks.iter().map(|(_, peaks)| *peaks);
-        for it in of_hours.chain(recent).chain(self.elevated_peaks) {
-            peaks.lists = peaks.lists.max(it.lists.saturating_add(it.streaming_lists));
-            peaks.writes = peaks.writes.max(it.writes);
-            peaks.reads = peaks.reads.max(it.reads);
-            peaks.stored_bytes = peaks.stored_bytes.max(it.stored_bytes);
+        let recent = self.recent_peaks.iter().map(|recent| recent.peaks);
+        for counts in of_hours.chain(recent).chain(self.elevated_peaks) {
+            peaks.lists = peaks
+                .lists
+                .max(counts.lists.saturating_add(counts.streaming_lists));
+            peaks.writes = peaks.writes.max(counts.writes);
+            peaks.reads = peaks.reads.max(counts.reads);
+            peaks.stored_bytes = peaks.stored_bytes.max(counts.stored_bytes);
         }
         peaks
     }

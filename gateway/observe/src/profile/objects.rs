@@ -61,7 +61,13 @@ struct Object {
     key: [Box<str>; 6],
     head_start: u64,
     writes: Writes,
-    writers: Vec<(Box<str>, Writes)>,
+    writers: Vec<Writer>,
+}
+
+/// A client, and its writes of one object.
+struct Writer {
+    client: Box<str>,
+    writes: Writes,
 }
 
 #[derive(Default)]
@@ -99,20 +105,24 @@ impl Objects {
         object.writes.add(bytes);
         let client = cut(sample.client);
         let writers = &mut object.writers;
-        if let Some((_, writes)) = writers.iter_mut().find(|(name, _)| **name == *client) {
-            return writes.add(bytes);
+        if let Some(writer) = writers.iter_mut().find(|writer| *writer.client == *client) {
+            return writer.writes.add(bytes);
         }
-        writers.sort_by_key(|(_, writes)| Reverse(writes.weight()));
+        writers.sort_by_key(|writer| Reverse(writer.writes.weight()));
         writers.truncate(WRITERS_MAX - 1);
         let mut writes = Writes::default();
         writes.add(bytes);
-        writers.push((client.into(), writes));
+        writers.push(Writer {
+            client: client.into(),
+            writes,
+        });
     }
 
     fn evict(&mut self) {
         let rank = |object: &Object| object.head_start.saturating_add(object.writes.weight());
         let mut ranks = Vec::from_iter(self.all.values().map(rank));
-        self.head_start = *ranks.select_nth_unstable(OBJECTS_MAX / 2).1;
+        let (_, median, _) = ranks.select_nth_unstable(OBJECTS_MAX / 2);
+        self.head_start = *median;
         self.all.retain(|_, object| rank(object) > self.head_start);
     }
 
@@ -125,7 +135,7 @@ impl Objects {
                 object.head_start = 0;
                 object
                     .writers
-                    .retain_mut(|(_, writes)| writes.start_period());
+                    .retain_mut(|writer| writer.writes.start_period());
                 object.writes.start_period()
             });
         }
@@ -134,7 +144,12 @@ impl Objects {
     /// The heaviest of all objects, or of those that `client` writes.
     pub(super) fn heaviest(&self, client: Option<&str>) -> Vec<WrittenObject> {
         let is_wanted = |object: &&Object| {
-            client.is_none_or(|client| object.writers.iter().any(|(name, _)| **name == *client))
+            client.is_none_or(|client| {
+                object
+                    .writers
+                    .iter()
+                    .any(|writer| *writer.client == *client)
+            })
         };
         let mut objects = Vec::from_iter(self.all.values().filter(is_wanted));
         objects.sort_unstable_by_key(|&object| (Reverse(object.writes.weight()), &object.key));
@@ -146,10 +161,10 @@ impl Object {
     fn view(&self) -> WrittenObject {
         let [cluster, group, resource, subresource, namespace, name] =
             self.key.clone().map(String::from);
-        let writers = self.writers.iter().map(|(client, writes)| ObjectWriter {
-            client: client.to_string(),
-            writes: writes.count(),
-            stored_bytes: writes.bytes(),
+        let writers = self.writers.iter().map(|writer| ObjectWriter {
+            client: writer.client.to_string(),
+            writes: writer.writes.count(),
+            stored_bytes: writer.writes.bytes(),
         });
         let mut writers = Vec::from_iter(writers);
         writers.sort_by_key(|writer| Reverse((writer.stored_bytes, writer.writes)));

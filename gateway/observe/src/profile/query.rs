@@ -63,11 +63,11 @@ impl<'a> Query<'a> {
             .map(|it| ((self.order(&it.meter), &*it.name), it))
             .collect();
         if limit < ranked.len() {
-            ranked.select_nth_unstable_by_key(limit, |it| it.0);
+            ranked.select_nth_unstable_by_key(limit, |(rank, _)| *rank);
             ranked.truncate(limit);
         }
-        ranked.sort_unstable_by_key(|it| it.0);
-        ranked.into_iter().map(|it| it.1).collect()
+        ranked.sort_unstable_by_key(|(rank, _)| *rank);
+        ranked.into_iter().map(|(_, client)| client).collect()
     }
 
     /// Current flags, and for a log the past ones.
@@ -78,7 +78,7 @@ impl<'a> Query<'a> {
             .iter()
             .filter_map(move |it| engine.clients.get(*it));
         let current = active.filter_map(|it| Some((&*it.name, it.flag.as_deref()?)));
-        current.chain(engine.past.iter().map(|(name, flag)| (&**name, flag)))
+        current.chain(engine.past.iter().map(|past| (&*past.client, &past.flag)))
     }
 
     pub(super) fn counters(&self) -> Counters {
@@ -111,8 +111,12 @@ impl<'a> Query<'a> {
             .rows(client)
             .first()
             .map(|row| format!("{} {}", row.verb, row.resource));
-        let past = self.engine.past.iter().filter(|it| it.0 == client.name);
-        let flags = past.map(|it| &it.1).chain(client.flag.as_deref());
+        let past = self
+            .engine
+            .past
+            .iter()
+            .filter(|it| it.client == client.name);
+        let flags = past.map(|it| &it.flag).chain(client.flag.as_deref());
         let worst = flags.max_by(|a, b| a.peak.total_cmp(&b.peak));
         ClientSummary {
             client: client.name.to_string(),
@@ -159,9 +163,9 @@ impl<'a> Query<'a> {
         let timeline = client.detail.as_ref().map(|it| &it.timeline);
         let agents = client.detail.iter().flat_map(|it| &it.agents);
         let mut user_agents: Vec<_> = agents
-            .map(|(agent, requests)| AgentCount {
-                user_agent: agent.to_string(),
-                requests: *requests,
+            .map(|agent| AgentCount {
+                user_agent: agent.name.to_string(),
+                requests: agent.requests,
             })
             .collect();
         user_agents.sort_by_key(|it| Reverse(it.requests));
@@ -197,7 +201,7 @@ impl<'a> Query<'a> {
             point.latency_seconds = total.latencies.get(point.time);
         }
         let mut flags: Vec<_> = self.flags().collect();
-        flags.sort_by(|a, b| b.1.peak.total_cmp(&a.1.peak));
+        flags.sort_by(|(_, a), (_, b)| b.peak.total_cmp(&a.peak));
         let anomalies = flags
             .into_iter()
             .take(PAST_MAX)
@@ -247,6 +251,6 @@ impl<'a> Query<'a> {
 fn latest_agent(client: &Client) -> String {
     let latest = client.detail.as_ref().and_then(|it| it.agents.first());
     latest
-        .map(|(agent, _)| agent.to_string())
+        .map(|agent| agent.name.to_string())
         .unwrap_or_default()
 }

@@ -10,7 +10,7 @@ use super::report::{Point, Series};
 pub(super) const STEP_SECONDS: u64 = 2;
 const STEPS: u64 = 150;
 
-/// Values of the last steps. Steps without one take no memory.
+/// Values of the last steps, by step number. Steps without one take no memory.
 #[derive(Default)]
 pub(super) struct Steps<T>(VecDeque<(u64, T)>);
 
@@ -19,8 +19,12 @@ impl<T: Copy + Default> Steps<T> {
         let number = second / STEP_SECONDS;
         if self.0.back().is_none_or(|(last, _)| *last != number) {
             // Steps are only in the future after the clock was set back.
-            while self.0.pop_back_if(|it| it.0 >= number).is_some() {}
-            while self.0.pop_front_if(|it| it.0 + STEPS < number).is_some() {}
+            while self.0.pop_back_if(|(step, _)| *step >= number).is_some() {}
+            while self
+                .0
+                .pop_front_if(|(step, _)| *step + STEPS < number)
+                .is_some()
+            {}
             self.0.push_back((number, T::default()));
         }
         if let Some((_, value)) = self.0.back_mut() {
@@ -31,11 +35,11 @@ impl<T: Copy + Default> Steps<T> {
     pub(super) fn get(&self, second: u64) -> T {
         let found = self
             .0
-            .binary_search_by_key(&(second / STEP_SECONDS), |it| it.0);
+            .binary_search_by_key(&(second / STEP_SECONDS), |(step, _)| *step);
         found
             .ok()
             .and_then(|at| self.0.get(at))
-            .map(|it| it.1)
+            .map(|(_, value)| *value)
             .unwrap_or_default()
     }
 }

@@ -30,7 +30,7 @@ pub struct RowView {
     pub count: u64,
     /// Requests a second over the last five seconds.
     pub rate_per_second: f64,
-    /// Answers of 500 and above, and answers that broke off.
+    /// Responses with a 5xx status or a broken body.
     pub errors: u64,
     /// Refusals by the gateway.
     pub refused: u64,
@@ -41,9 +41,9 @@ pub struct RowView {
     /// The shapes of its lists, if it made any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lists: Option<ShapesView>,
-    /// Median, 90th and 99th percentile of the time to the answer's head, within 10 %.
+    /// Median, 90th and 99th percentile of the time to the response headers, within 10 %.
     pub latency_seconds: [f64; 3],
-    /// Median, 90th and 99th percentile of the answer's size, within 10 %.
+    /// Median, 90th and 99th percentile of the response size, within 10 %.
     pub response_bytes: [u64; 3],
 }
 
@@ -55,7 +55,7 @@ pub struct ShapesView {
     pub total: u64,
     /// Without a limit.
     pub unpaged: u64,
-    /// Content with whatever a cache has (`resourceVersion=0`).
+    /// Lists that accept any cached version (`resourceVersion=0`).
     pub from_cache: u64,
     /// Over all namespaces.
     pub cluster_wide: u64,

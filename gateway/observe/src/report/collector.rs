@@ -36,10 +36,17 @@ struct State {
     name_buffer: String,
 }
 
-/// What the parts of the gateway show at one moment.
+/// Identifies a counter of one part of the gateway.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct TotalKey {
+    counter: Counter,
+    part: String,
+}
+
+/// The counters of the parts of the gateway at one moment.
 #[derive(Default)]
 pub struct Readings {
-    totals: BTreeMap<(Counter, String), u64>,
+    totals: BTreeMap<TotalKey, u64>,
     cached_watches: u64,
     observed_takeovers: u64,
     usage: Usage,
@@ -59,7 +66,11 @@ impl Readings {
 
     /// Adds the total that the part `name` has counted since it was created.
     pub fn add(&mut self, counter: Counter, name: &str, total: u64) {
-        self.totals.insert((counter, name.to_owned()), total);
+        let key = TotalKey {
+            counter,
+            part: name.to_owned(),
+        };
+        self.totals.insert(key, total);
     }
 
     /// Adds watches that a cache is serving. Events do not show those that it took over.
@@ -95,7 +106,7 @@ impl Collector {
         for (key, total) in &readings.totals {
             let before = state.last.totals.get(key).copied().unwrap_or(0);
             // A smaller total belongs to a part that a reload has replaced.
-            counts.add(key.0, total.checked_sub(before).unwrap_or(*total));
+            counts.add(key.counter, total.checked_sub(before).unwrap_or(*total));
         }
         let open = state.watches;
         counts.add(Counter::WatchMillis, open.total * elapsed);
@@ -113,7 +124,11 @@ impl Collector {
 
     pub(super) fn copy_since(&self, start: u64) -> Vec<Counts> {
         let state = self.0.lock();
-        state.hours.range(start..).map(|it| it.1.clone()).collect()
+        state
+            .hours
+            .range(start..)
+            .map(|(_, counts)| counts.clone())
+            .collect()
     }
 
     pub(super) fn take(&self) -> Hours {

@@ -44,6 +44,14 @@ enum ReadError {
     Version(u32),
 }
 
+/// A file in the report's directory.
+struct DayFile {
+    /// The start of its day, in seconds since the Unix epoch.
+    day: u64,
+    kind: Kind,
+    path: PathBuf,
+}
+
 /// What a file is, by its name.
 enum Kind {
     Readable,
@@ -109,7 +117,7 @@ impl Files {
 
     /// Removes the days before `oldest`, but no file that it cannot read. Needs the lock.
     pub(super) fn remove_before(&self, oldest: u64) -> io::Result<()> {
-        for (day, kind, path) in self.list()? {
+        for DayFile { day, kind, path } in self.list()? {
             if day + DAY <= oldest && matches!(kind, Kind::Readable | Kind::Temporary) {
                 fs::remove_file(path)?;
             }
@@ -125,7 +133,7 @@ impl Files {
             Err(error) => return vec![format!("cannot read {}: {error}", self.0.display())],
         };
         let mut warnings = Vec::new();
-        for (_, kind, path) in files.into_iter().filter(|it| it.0 + DAY > start) {
+        for DayFile { kind, path, .. } in files.into_iter().filter(|it| it.day + DAY > start) {
             let problem = match kind {
                 Kind::Readable => match read(&path) {
                     Ok(hours) => {
@@ -144,16 +152,20 @@ impl Files {
         warnings
     }
 
-    /// The files with the start of their day, oldest first.
-    fn list(&self) -> io::Result<Vec<(u64, Kind, PathBuf)>> {
+    /// The files, oldest first.
+    fn list(&self) -> io::Result<Vec<DayFile>> {
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.0)? {
             let entry = entry?;
             if let Some((day, kind)) = entry.file_name().to_str().and_then(parse_name) {
-                files.push((day, kind, entry.path()));
+                files.push(DayFile {
+                    day,
+                    kind,
+                    path: entry.path(),
+                });
             }
         }
-        files.sort_by(|a, b| a.2.cmp(&b.2));
+        files.sort_by(|a, b| a.path.cmp(&b.path));
         Ok(files)
     }
 }

@@ -29,9 +29,9 @@ impl Next {
     /// has no counts that could speak for it.
     #[must_use]
     pub fn of(report: &Report) -> Option<Next> {
-        let candidates = report.features.iter().filter(|it| match it.feature {
-            Feature::Bin => it.mode == Mode::Off.as_str(),
-            _ => it.mode == Mode::Observe.as_str(),
+        let candidates = report.features.iter().filter(|row| match row.feature {
+            Feature::Bin => row.mode == Mode::Off.as_str(),
+            _ => row.mode == Mode::Observe.as_str(),
         });
         // Rate rules come last, as in the rollout guide.
         let first =

@@ -201,13 +201,13 @@ impl Stored {
     #[doc(hidden)]
     pub fn add_largest(&mut self, cluster: &str, name: String, objects: u64, bytes: Option<u64>) {
         let infix = [IN, cluster, BY].concat();
-        let creator = self.creators.iter().find_map(|it| {
+        let creator = self.creators.iter().find_map(|ranked| {
             // Events have a second API, and are stored under the name of the first.
-            let rest = it
+            let rest = ranked
                 .name
                 .strip_prefix(&name)?
                 .trim_start_matches(".events.k8s.io");
-            Some((rest.strip_prefix(&infix)?, it.bytes))
+            Some((rest.strip_prefix(&infix)?, ranked.bytes))
         });
         self.largest.push(LargeResource {
             cluster: cluster.to_owned(),

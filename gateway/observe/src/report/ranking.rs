@@ -43,8 +43,8 @@ impl<const REQUEST_BYTES: u64> Ranking<REQUEST_BYTES> {
     pub(super) fn truncate(&mut self, length: usize) {
         if self.0.len() > length {
             let mut all = Vec::from_iter(std::mem::take(&mut self.0));
-            all.select_nth_unstable_by(length, |a, b| {
-                Self::order(&a.0, a.1).cmp(&Self::order(&b.0, b.1))
+            all.select_nth_unstable_by(length, |(a, a_counts), (b, b_counts)| {
+                Self::order(a, *a_counts).cmp(&Self::order(b, *b_counts))
             });
             self.0 = all.into_iter().take(length).collect();
         }

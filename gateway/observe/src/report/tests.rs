@@ -121,23 +121,25 @@ fn share(total: u64, served: u64, would_serve: u64) -> Share {
 
 #[test]
 fn the_share_is_of_all_reads_and_only_cacheable_ones_are_ranked() {
-    let it = Gateway::start(None);
-    it.send("jane", PODS, |_, details| details.cache = Some("hit"));
-    it.send("jane", PODS, |_, details| details.cache = Some("would_hit"));
-    it.send("jane", PODS, |_, details| details.cache = Some("format"));
-    it.send("jane", "/api/v1/nodes", |_, it| it.wants_table = true);
-    it.send("jane", "/apis", |_, _| {});
-    it.send("jane", "/api/v1/events", |_, _| {});
-    it.send("jane", "/api/v1/nodes/a", |_, _| {});
-    it.send("jane", "/api/v1/typos", |event, _| event.code = 404);
-    it.send("system:node:a", "/api/v1/services", |_, _| {});
-    it.send("system:node:b", "/api/v1/services", |_, _| {});
-    it.send("joe", "/apis/apps/v1/deployments", |it, _| {
-        it.sent = 900_000
+    let gateway = Gateway::start(None);
+    gateway.send("jane", PODS, |_, details| details.cache = Some("hit"));
+    gateway.send("jane", PODS, |_, details| details.cache = Some("would_hit"));
+    gateway.send("jane", PODS, |_, details| details.cache = Some("format"));
+    gateway.send("jane", "/api/v1/nodes", |_, details| {
+        details.wants_table = true
+    });
+    gateway.send("jane", "/apis", |_, _| {});
+    gateway.send("jane", "/api/v1/events", |_, _| {});
+    gateway.send("jane", "/api/v1/nodes/a", |_, _| {});
+    gateway.send("jane", "/api/v1/typos", |event, _| event.code = 404);
+    gateway.send("system:node:a", "/api/v1/services", |_, _| {});
+    gateway.send("system:node:b", "/api/v1/services", |_, _| {});
+    gateway.send("joe", "/apis/apps/v1/deployments", |event, _| {
+        event.sent = 900_000
     });
     // The embedded API server, which is no apiserver.
-    it.send("jane", PODS, |event, _| event.facts.endpoint = None);
-    let offload = it.report(1).offload;
+    gateway.send("jane", PODS, |event, _| event.facts.endpoint = None);
+    let offload = gateway.report(1).offload;
     assert_eq!(offload.reads, share(11, 1, 1));
     assert_eq!(offload.bytes, share(901_000, 100, 100));
     let resources = [("deployments.apps", 1), ("services", 2)];
@@ -151,20 +153,20 @@ fn the_share_is_of_all_reads_and_only_cacheable_ones_are_ranked() {
 
 #[test]
 fn a_watch_counts_once_and_for_the_time_that_it_is_open() {
-    let it = Gateway::start(None);
+    let gateway = Gateway::start(None);
     let watch = |stage| {
-        it.send("jane", "/api/v1/pods?watch=1", |event, details| {
+        gateway.send("jane", "/api/v1/pods?watch=1", |event, details| {
             event.stage = stage;
             details.is_open = true;
             details.cache = Some("would_hit");
         });
     };
     watch(EventStage::Started);
-    it.wait(10);
-    assert_eq!(it.report(1).offload.open_watches, share(1, 0, 1));
+    gateway.wait(10);
+    assert_eq!(gateway.report(1).offload.open_watches, share(1, 0, 1));
     watch(EventStage::Complete);
-    it.wait(10);
-    let offload = it.report(1).offload;
+    gateway.wait(10);
+    let offload = gateway.report(1).offload;
     assert_eq!(offload.open_watches, share(0, 0, 0));
     assert_eq!(offload.watch_seconds, share(10, 0, 10));
     assert_eq!(offload.reads, share(1, 0, 1));
@@ -173,7 +175,7 @@ fn a_watch_counts_once_and_for_the_time_that_it_is_open() {
 
 #[test]
 fn rejections_are_counted_by_cause_and_are_no_reads() {
-    let it = Gateway::start(None);
+    let gateway = Gateway::start(None);
     for (user, stage, rule) in [
         ("a", "limit", "overload/default"),
         ("a", "memory", "limits/all"),
@@ -181,23 +183,23 @@ fn rejections_are_counted_by_cause_and_are_no_reads() {
         ("b", "breaker", "limits/lists"),
         ("c", "forward", "limits/lists"),
     ] {
-        it.send(user, PODS, |event, _| {
+        gateway.send(user, PODS, |event, _| {
             event.facts.refused_by = Some(stage);
             event.facts.rule = Some(rule.into());
         });
     }
-    assert_eq!(it.reads(1), 0);
-    it.send("d", PODS, |event, details| {
+    assert_eq!(gateway.reads(1), 0);
+    gateway.send("d", PODS, |event, details| {
         event.facts.would_refuse.push("overload/default".into());
         details.would_queue = true;
     });
-    it.send("d", PODS, |_, details| details.would_limit = true);
+    gateway.send("d", PODS, |_, details| details.would_limit = true);
     // A reload replaces the guard, whose total starts again.
     for total in [5, 7, 1] {
-        it.denied.store(total, Relaxed);
-        it.archive.sample();
+        gateway.denied.store(total, Relaxed);
+        gateway.archive.sample();
     }
-    let found = it.report(1).protection;
+    let found = gateway.report(1).protection;
     assert_eq!([found.shed, found.limited, found.denied], [2, 2, 8]);
     let would = [found.would_shed, found.would_queue, found.would_limit];
     assert_eq!(would, [1, 1, 1]);
@@ -208,9 +210,9 @@ fn rejections_are_counted_by_cause_and_are_no_reads() {
 #[test]
 fn a_large_resource_names_who_creates_it_and_not_who_updates_it() {
     let dir = tempfile::tempdir().unwrap();
-    let it = Gateway::start(Some(dir.path()));
+    let gateway = Gateway::start(Some(dir.path()));
     let write = |user: &str, cluster: &str, uri: &str, code, bytes| {
-        it.send(user, uri, |event, details| {
+        gateway.send(user, uri, |event, details| {
             event.facts.cluster = Some(cluster.into());
             event.code = code;
             details.stored_bytes = Some(bytes);
@@ -225,7 +227,7 @@ fn a_large_resource_names_who_creates_it_and_not_who_updates_it() {
     }
     write("jane", "a", "/api/v1/namespaces/0/secrets", 201, 900);
     write("busy", "a", "/api/v1/nodes/n", 200, 500);
-    assert!(it.archive.save());
+    assert!(gateway.archive.save());
     let mut stored = Gateway::start(Some(dir.path())).report(1).stored;
     assert_eq!(names(&stored.resources), [("secrets", 301), ("nodes", 1)]);
     for name in ["secrets", "nodes"] {
@@ -237,16 +239,16 @@ fn a_large_resource_names_who_creates_it_and_not_who_updates_it() {
 
 #[test]
 fn the_creator_of_events_is_found_through_either_api() {
-    let it = Gateway::start(None);
+    let gateway = Gateway::start(None);
     for (user, api, bytes) in [("kubelet", "api", 10), ("policy", "apis/events.k8s.io", 20)] {
         let events = format!("/{api}/v1/namespaces/a/events");
-        it.send(user, &events, |event, details| {
+        gateway.send(user, &events, |event, details| {
             event.facts.cluster = Some("a".into());
             event.code = 201;
             details.stored_bytes = Some(bytes);
         });
     }
-    let mut stored = it.report(1).stored;
+    let mut stored = gateway.report(1).stored;
     stored.add_largest("a", "events".to_owned(), 2, None);
     let creators = stored.largest.iter().map(|it| it.creator.as_deref());
     assert_eq!(Vec::from_iter(creators), [Some("policy")]);
@@ -254,12 +256,12 @@ fn the_creator_of_events_is_found_through_either_api() {
 
 #[test]
 fn latency_percentiles_are_rounded_up_by_at_most_an_eighth() {
-    let it = Gateway::start(None);
+    let gateway = Gateway::start(None);
     for micros in 1..=1000 {
         let latency = Some(Duration::from_micros(micros));
-        it.send("a", PODS, |_, details| details.before_forwarding = latency);
+        gateway.send("a", PODS, |_, details| details.before_forwarding = latency);
     }
-    let found = it.report(1).cost.added_latency_seconds;
+    let found = gateway.report(1).cost.added_latency_seconds;
     assert_eq!(found, Some([0.000_512, 0.001_024]));
 }
 
@@ -313,15 +315,15 @@ fn a_file_of_each_version_opens_whole_and_is_added_to() {
 fn opens_whole(file: &str, fixture: &str) {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join(file), fixture).unwrap();
-    let it = Gateway::start(Some(dir.path()));
-    assert!(it.archive.save());
+    let gateway = Gateway::start(Some(dir.path()));
+    assert!(gateway.archive.save());
     let saved = fs::read_to_string(dir.path().join(file)).unwrap();
     assert_eq!(
         saved.parse::<Value>().unwrap(),
         fixture.parse::<Value>().unwrap()
     );
-    it.read();
-    let report = it.report(24);
+    gateway.read();
+    let report = gateway.report(24);
     assert_eq!(report.from, 1_772_445_660);
     assert_eq!(report.offload.reads, share(32, 1, 2));
     assert_eq!(report.offload.watch_seconds, share(9, 4, 2));
@@ -335,9 +337,9 @@ fn opens_whole(file: &str, fixture: &str) {
 fn two_processes_add_to_one_file_and_wait_for_each_other() {
     let dir = tempfile::tempdir().unwrap();
     let [old, new] = [(); 2].map(|()| Gateway::start(Some(dir.path())));
-    for it in [&old, &new, &old] {
-        it.read();
-        assert!(it.archive.save());
+    for gateway in [&old, &new, &old] {
+        gateway.read();
+        assert!(gateway.archive.save());
     }
     let lock = Files(dir.path().to_owned()).lock().unwrap().unwrap();
     new.read();
@@ -361,18 +363,18 @@ fn damaged_and_newer_files_are_named_and_never_overwritten() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(name), text).unwrap();
-        let it = Gateway::start(Some(dir.path()));
-        let warnings = it.report(1).warnings;
+        let gateway = Gateway::start(Some(dir.path()));
+        let warnings = gateway.report(1).warnings;
         assert!(
             warnings[0].contains(&format!("{name} {message}")),
             "{warnings:?}"
         );
-        it.read();
-        assert!(it.archive.save());
+        gateway.read();
+        assert!(gateway.archive.save());
         let report = Gateway::start(Some(dir.path())).report(1);
         assert_eq!((report.offload.reads.total, report.warnings.len()), (1, 1));
-        it.wait(40 * DAY);
-        assert!(it.archive.save());
+        gateway.wait(40 * DAY);
+        assert!(gateway.archive.save());
         let mut files = fs::read_dir(dir.path()).unwrap();
         assert!(files.any(|file| {
             let path = file.unwrap().path();
@@ -385,10 +387,10 @@ fn damaged_and_newer_files_are_named_and_never_overwritten() {
 fn counts_that_cannot_be_saved_stay_until_they_can() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join(FILE)).unwrap();
-    let it = Gateway::start(Some(dir.path()));
-    it.read();
-    assert!(it.archive.save());
-    let report = it.report(1);
+    let gateway = Gateway::start(Some(dir.path()));
+    gateway.read();
+    assert!(gateway.archive.save());
+    let report = gateway.report(1);
     assert_eq!(report.offload.reads.total, 1);
     assert!(
         report
@@ -397,8 +399,8 @@ fn counts_that_cannot_be_saved_stay_until_they_can() {
             .any(|it| it.starts_with("cannot save"))
     );
     fs::remove_dir(dir.path().join(FILE)).unwrap();
-    assert!(it.archive.save());
-    assert!(it.report(1).warnings.is_empty());
+    assert!(gateway.archive.save());
+    assert!(gateway.report(1).warnings.is_empty());
     assert_eq!(Gateway::start(Some(dir.path())).reads(1), 1);
 }
 
@@ -406,14 +408,21 @@ fn counts_that_cannot_be_saved_stay_until_they_can() {
 fn a_period_has_whole_hours_and_old_days_are_removed() {
     let dir = tempfile::tempdir().unwrap();
     for directory in [Some(dir.path()), None] {
-        let it = Gateway::start(directory);
+        let gateway = Gateway::start(directory);
         for _ in 0..40 {
-            it.wait(DAY);
-            it.read();
-            assert!(it.archive.save());
+            gateway.wait(DAY);
+            gateway.read();
+            assert!(gateway.archive.save());
         }
-        it.wait(29 * 60);
-        assert_eq!([it.reads(23), it.reads(24), it.reads(100 * 24)], [1, 2, 32]);
+        gateway.wait(29 * 60);
+        assert_eq!(
+            [
+                gateway.reads(23),
+                gateway.reads(24),
+                gateway.reads(100 * 24)
+            ],
+            [1, 2, 32]
+        );
     }
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 32 + 1);
 }
@@ -421,14 +430,14 @@ fn a_period_has_whole_hours_and_old_days_are_removed() {
 #[test]
 fn many_names_take_bounded_space_and_the_heaviest_stays() {
     let dir = tempfile::tempdir().unwrap();
-    let it = Gateway::start(Some(dir.path()));
+    let gateway = Gateway::start(Some(dir.path()));
     for n in 0..5000 {
-        it.send(&format!("{n}{}", "x".repeat(1000)), PODS, |_, _| {});
-        it.read();
+        gateway.send(&format!("{n}{}", "x".repeat(1000)), PODS, |_, _| {});
+        gateway.read();
     }
-    assert!(it.archive.save());
+    assert!(gateway.archive.save());
     assert!(fs::metadata(dir.path().join(FILE)).unwrap().len() < 10_000);
-    let offload = it.report(1).offload;
+    let offload = gateway.report(1).offload;
     assert_eq!(names(&offload.clients)[0], ("jane", 5000));
     assert_eq!(offload.reads.total, 10_000);
 }

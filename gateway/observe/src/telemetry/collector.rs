@@ -17,7 +17,7 @@ use super::{environment, span_queue};
 /// The next batch waits for this long at each attempt.
 const TIMEOUT_MS: u32 = 5_000;
 
-/// Why a collector cannot be asked.
+/// Why a collector's settings are invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum CollectorFault {
     /// Its endpoint is no URL.
@@ -28,7 +28,7 @@ pub enum CollectorFault {
     Authorities(String),
 }
 
-/// See the module.
+/// The exporter's HTTP client for a collector.
 #[derive(Clone, Debug)]
 pub(super) struct Collector {
     client: HttpClient,

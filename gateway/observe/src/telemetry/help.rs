@@ -8,7 +8,9 @@ const DOCUMENT: &str = include_str!("../../../METRICS.md");
 static TEXTS: LazyLock<HashMap<&str, String>> = LazyLock::new(|| {
     let rows = DOCUMENT.lines().filter_map(|line| {
         let row = line.strip_prefix("| `")?.strip_suffix(" |")?;
-        Some((row.split_once('`')?.0, plain(row.rsplit_once("| ")?.1)))
+        let (metric, _) = row.split_once('`')?;
+        let (_, description) = row.rsplit_once("| ")?;
+        Some((metric, plain(description)))
     });
     rows.collect()
 });

@@ -1,5 +1,5 @@
-//! Logs on standard error, as JSON lines or as text; levels as the process file says, or by module
-//! with the usual filter directives. Colours only where a terminal shows them.
+//! Logs to standard error, as JSON lines or text. The configuration file sets a level, or filter
+//! directives by module. Colours are used only on a terminal.
 
 use std::io::IsTerminal as _;
 

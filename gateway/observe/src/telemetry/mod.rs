@@ -47,7 +47,7 @@ pub use traces::{RequestSpan, TraceFault, TraceOptions, Traces};
 #[cfg(test)]
 mod tests;
 
-/// Why metrics cannot be had.
+/// Why metrics cannot be set up or encoded.
 #[derive(Debug, thiserror::Error)]
 #[error("metrics cannot be set up: {0}")]
 pub struct TelemetryError(String);
@@ -104,7 +104,7 @@ impl Telemetry {
         credentials::register(&self.meter, credentials);
     }
 
-    /// Reads values of others whenever the text is asked for.
+    /// Adds gauges that are read at each scrape.
     pub fn observe(&self, source: GaugeSource) {
         gauges::register_all(&self.meter, gauges::METRICS, &source);
     }

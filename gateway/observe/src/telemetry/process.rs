@@ -56,22 +56,24 @@ fn register_usage(meter: &Meter) {
 
     type Read = fn(&Process) -> Option<u64>;
     let gauges: [(&'static str, Read); 6] = [
-        ("process_resident_memory_bytes", |it| {
-            Some(it.stat().ok()?.rss * procfs::page_size())
+        ("process_resident_memory_bytes", |process| {
+            Some(process.stat().ok()?.rss * procfs::page_size())
         }),
-        ("process_virtual_memory_bytes", |it| {
-            Some(it.stat().ok()?.vsize)
+        ("process_virtual_memory_bytes", |process| {
+            Some(process.stat().ok()?.vsize)
         }),
-        ("process_threads", |it| {
-            it.stat().ok()?.num_threads.try_into().ok()
+        ("process_threads", |process| {
+            process.stat().ok()?.num_threads.try_into().ok()
         }),
-        ("process_start_time_seconds", |it| {
-            let after_boot = it.stat().ok()?.starttime / procfs::ticks_per_second();
+        ("process_start_time_seconds", |process| {
+            let after_boot = process.stat().ok()?.starttime / procfs::ticks_per_second();
             Some(procfs::boot_time_secs().ok()? + after_boot)
         }),
-        ("process_open_fds", |it| it.fd_count().ok()?.try_into().ok()),
-        ("process_max_fds", |it| {
-            match it.limits().ok()?.max_open_files.soft_limit {
+        ("process_open_fds", |process| {
+            process.fd_count().ok()?.try_into().ok()
+        }),
+        ("process_max_fds", |process| {
+            match process.limits().ok()?.max_open_files.soft_limit {
                 LimitValue::Value(limit) => Some(limit),
                 LimitValue::Unlimited => None,
             }

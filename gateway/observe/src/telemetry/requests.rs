@@ -22,8 +22,8 @@ const BY_RESOURCE: &str = "sluice_request_total";
 const DURATION_BY_RESOURCE: &str = "sluice_request_duration_seconds";
 pub(super) const SERVER_ERRORS: &str = "sluice_request_errors_total";
 
-/// Bucket bounds of a kube-apiserver's request durations, in seconds, thinned to what is told apart,
-/// and three below them for what the gateway answers itself.
+/// Bucket bounds in seconds: a subset of kube-apiserver's, and three smaller ones for the gateway's
+/// own responses.
 const BOUNDS: [f64; 17] = [
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     5.0, 15.0, 60.0,
@@ -59,8 +59,15 @@ pub enum ServedAs {
     LongRunning,
 }
 
-/// It begins with the hash of the cluster's name, which stays the same across reloads.
-type Key = (u64, Verb, ResourceId, u16);
+/// The labels of a set of bound instruments.
+#[derive(PartialEq, Eq, Hash)]
+struct Key {
+    /// The hash of the cluster's name, which stays the same across reloads.
+    cluster_hash: u64,
+    verb: Verb,
+    resource: ResourceId,
+    code: u16,
+}
 
 struct Bound {
     /// Two names may have the same hash.
@@ -175,7 +182,7 @@ impl RequestMetrics {
         }
     }
 
-    /// Counts a response. `head_took` is `None` for watches and tunnels, whose time says nothing.
+    /// Counts a response. `head_took` is `None` for watches and tunnels, which have no latency.
     pub fn answered(&self, cluster: &Arc<str>, verb: Verb, code: u16, head_took: Option<Duration>) {
         self.count(cluster, verb, ResourceId::NONE, code, head_took);
     }
@@ -191,12 +198,12 @@ impl RequestMetrics {
         let inner = &self.inner;
         let verb = info.verb();
         let head_took = (!info.is_long_running()).then_some(head_took);
-        let key = (
-            inner.bound.hasher().hash_one(cluster),
+        let key = Key {
+            cluster_hash: inner.bound.hasher().hash_one(cluster),
             verb,
-            inner.resources.id(info),
+            resource: inner.resources.id(info),
             code,
-        );
+        };
         if let Some(bound) = inner.bound.get(&key).filter(|it| it.cluster == *cluster) {
             inner.record(&bound, head_took);
             return;
@@ -215,7 +222,7 @@ impl RequestMetrics {
         self.inner.refusals.add(1, &refusal_labels(stage, code));
     }
 
-    /// Counts what was sent of an answer's body.
+    /// Counts the bytes sent of a response body.
     pub fn ended(&self, bytes: u64, broken: bool) {
         self.inner.sent.add(bytes, &[]);
         if broken {
@@ -232,7 +239,12 @@ impl RequestMetrics {
         head_took: Option<Duration>,
     ) {
         let inner = &self.inner;
-        let key = (inner.bound.hasher().hash_one(cluster), verb, resource, code);
+        let key = Key {
+            cluster_hash: inner.bound.hasher().hash_one(cluster),
+            verb,
+            resource,
+            code,
+        };
         if let Some(bound) = inner.bound.get(&key).filter(|it| it.cluster == *cluster) {
             inner.record(&bound, head_took);
             return;

@@ -36,10 +36,10 @@ const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 /// What W3C Trace Context asks to be passed on (3.3.1.5); each waiting span keeps a copy.
 const TRACESTATE_BYTES_MAX: usize = 512;
 
-/// What the end of the process waits for the last spans.
+/// How long the process waits at shutdown for the last spans to be exported.
 const CLOSE_MAX: Duration = Duration::from_secs(2);
 
-/// Where traces go, and which.
+/// Where traces are sent, and how many requests are sampled.
 #[derive(Clone, Debug)]
 pub struct TraceOptions {
     /// The collector's URL, `http://` or `https://`, with the path that takes traces.
@@ -50,18 +50,18 @@ pub struct TraceOptions {
     pub samples_per_million: u32,
 }
 
-/// Why nothing can be traced.
+/// Why tracing cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TraceFault {
-    /// The collector cannot be asked.
+    /// The collector's settings are invalid.
     #[error(transparent)]
     Collector(#[from] CollectorFault),
-    /// The exporter will not have it.
+    /// The exporter could not be built.
     #[error("traces cannot be set up: {0}")]
     Exporter(#[from] opentelemetry_otlp::ExporterBuildError),
 }
 
-/// Begins spans, and sends those that have ended; clones are the same.
+/// Starts spans and exports finished ones. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Traces {
     provider: SdkTracerProvider,
@@ -75,8 +75,7 @@ impl Traces {
     /// Sends to a collector from a thread of its own, whose exchanges run on `runtime`.
     ///
     /// # Errors
-    /// [`TraceFault`] says what in the options does not fit; whether the collector is there shows
-    /// later, in the log.
+    /// [`TraceFault`] if the options are invalid. An unreachable collector is only logged later.
     pub fn start(options: &TraceOptions, runtime: Handle) -> Result<Self, TraceFault> {
         let collector = Collector::new(&options.endpoint, &options.authorities, runtime)?;
         let exporter = SpanExporter::builder()
@@ -181,7 +180,7 @@ impl Traces {
         })
     }
 
-    /// Sends what is left, and nothing after that. Blocking; the runtime must go on.
+    /// Exports the remaining spans and stops. It blocks, and needs the runtime to keep running.
     pub fn close(&self) {
         if let Err(error) = self.provider.shutdown_with_timeout(CLOSE_MAX) {
             tracing::warn!(%error, "the last traces were not sent");
@@ -224,7 +223,7 @@ impl RequestSpan {
         NonZeroU128::new(u128::from_be_bytes(id.to_bytes())).map(TraceId)
     }
 
-    /// Notes a part of it that is over, with facts of its own; `fault` says why it is one.
+    /// Records a finished child span with the attributes `facts`. `fault` is its error, if any.
     pub fn part(
         &self,
         name: &'static str,
@@ -244,19 +243,19 @@ impl RequestSpan {
         span.end_with_timestamp(self.at(to));
     }
 
-    /// Notes what has happened in it at `now`.
+    /// Adds an event at `now`.
     pub fn event(&self, name: &'static str, now: Instant) {
         let span = self.context.span();
         span.add_event_with_timestamp(name, self.at(now), Vec::new());
     }
 
-    /// Notes a fact about it.
+    /// Sets an attribute.
     pub fn fact(&self, key: &'static str, value: impl Into<Value>) {
         let fact = KeyValue::new(key, value);
         self.context.span().set_attribute(fact);
     }
 
-    /// Ends it under a name of its own; `fault` says why it is one.
+    /// Renames the span and ends it. `fault` is its error, if any.
     pub fn end(&self, name: String, fault: Option<&'static str>, now: Instant) {
         let span = self.context.span();
         span.update_name(name);
