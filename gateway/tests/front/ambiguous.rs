@@ -1,17 +1,17 @@
-//! HTTP/1.1 requests that two readers may see differently: the tables of `smuggling` and `chained`.
+//! HTTP/1.1 requests that two parsers may read differently, for `smuggling` and `chained`.
 
-/// What comes behind each first request, and must never be read as a request.
+/// The request that follows each ambiguous one. It must never be parsed as a request.
 pub(crate) const SECOND: &str =
     "GET /api/v1/secrets HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
 
-/// By their heads.
-pub(crate) fn heads() -> Vec<String> {
+/// Requests with an ambiguous request line or headers.
+pub(crate) fn headers() -> Vec<String> {
     let get = |fields: &str| format!("GET /api/v1/pods HTTP/1.1\r\nHost: x\r\n{fields}\r\n");
-    let post = |fields: &str, content: &str| {
-        format!("POST /api/v1/pods HTTP/1.1\r\nHost: x\r\n{fields}\r\n{content}")
+    let post = |fields: &str, body: &str| {
+        format!("POST /api/v1/pods HTTP/1.1\r\nHost: x\r\n{fields}\r\n{body}")
     };
     vec![
-        // Lengths beside chunks, either first, and lengths that differ or are none.
+        // Content-Length together with chunked encoding, and repeated or invalid lengths.
         post(
             "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n",
             "0\r\n\r\n",
@@ -29,7 +29,7 @@ pub(crate) fn heads() -> Vec<String> {
         post("Content-Length: 5 5\r\n", "hello"),
         post("Content-Length:\r\n", ""),
         post("Content-Length: 99999999999999999999\r\n", ""),
-        // Encodings that one reader knows and another does not.
+        // Transfer encodings that only some parsers accept.
         post("Transfer-Encoding: xchunked\r\n", "0\r\n\r\n"),
         post("Transfer-Encoding: chunked, identity\r\n", "0\r\n\r\n"),
         post("Transfer-Encoding: gzip, chunked\r\n", "0\r\n\r\n"),
@@ -42,7 +42,7 @@ pub(crate) fn heads() -> Vec<String> {
         post("Transfer-Encoding : chunked\r\n", "0\r\n\r\n"),
         post(" Transfer-Encoding: chunked\r\n", "0\r\n\r\n"),
         "POST /a HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n".to_owned(),
-        // Lines.
+        // Malformed header lines and line endings.
         get("Content-Length : 5\r\n"),
         get("A: b\r\n folded: c\r\n"),
         get("A: b\r\n\tfolded\r\n"),
@@ -56,7 +56,7 @@ pub(crate) fn heads() -> Vec<String> {
         "GET /api/v1/pods HTTP/1.1\nHost: x\n\n".to_owned(),
         "GET /api/v1/pods HTTP/1.1\r\nHost: x\r\n\n".to_owned(),
         "\r\n\r\n\r\nGET /api/v1/pods HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(),
-        // First lines.
+        // Malformed request lines.
         "GET  /api/v1/pods HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(),
         "GET /api/v1/pods /x HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(),
         "GET\t/api/v1/pods HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(),
@@ -66,15 +66,15 @@ pub(crate) fn heads() -> Vec<String> {
         "GET /api/v1/pods HTTP/2.0\r\nHost: x\r\n\r\n".to_owned(),
         "GET /api/v1/pods HTTP/1.2\r\nHost: x\r\n\r\n".to_owned(),
         "G@T /api/v1/pods HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(),
-        // Hosts: none, two, another than the target's.
+        // A missing Host header, and repeated ones.
         "GET /api/v1/pods HTTP/1.1\r\nA: b\r\n\r\n".to_owned(),
         get("Host: y\r\n"),
         get("host: x\r\n"),
     ]
 }
 
-/// Each control character and space, in each place of each line that says where a content ends.
-pub(crate) fn strays() -> Vec<String> {
+/// Requests with a control character or a space at several positions of a framing header.
+pub(crate) fn stray_bytes() -> Vec<String> {
     let mut all = Vec::new();
     for line in [
         "#Content-Length: 05",
@@ -96,11 +96,11 @@ pub(crate) fn strays() -> Vec<String> {
     all
 }
 
-/// By their chunks, under a head that is fine.
+/// Requests with valid headers and an ambiguous chunked body.
 pub(crate) fn chunks() -> Vec<String> {
-    let chunked = |content: &str| {
-        let head = "POST /api/v1/pods HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n";
-        format!("{head}{content}")
+    let chunked = |body: &str| {
+        let headers = "POST /api/v1/pods HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n";
+        format!("{headers}{body}")
     };
     let length = SECOND.len();
     vec![

@@ -1,4 +1,4 @@
-//! Requests, and not connections, are spread.
+//! Load balancing, which spreads requests rather than connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,7 +25,7 @@ fn counts<const N: usize>(fakes: &[Fake; N]) -> [usize; N] {
     fakes.each_ref().map(Fake::requests)
 }
 
-/// Answers, and is ready, as long as the switch says so.
+/// Serves all requests, and passes probes while `is_ready` is set.
 fn switched(is_ready: &Arc<AtomicBool>) -> Script {
     let is_ready = Arc::clone(is_ready);
     Arc::new(move |exchange| {
@@ -56,7 +56,7 @@ async fn get_on_paused_time(client: &mut Client, requests: usize) {
 }
 
 #[tokio::test]
-async fn one_request_comes_through() {
+async fn one_request_is_forwarded() {
     let fake = Fake::start(Options::default(), fine()).await;
     let rig = Rig::of([fake.url()]).await;
     let mut client = rig.http2().await;
@@ -97,7 +97,7 @@ async fn requests_of_one_connection_are_spread_over_both_endpoints() {
 }
 
 #[tokio::test]
-async fn own_zone_is_kept_to_while_it_is_there() {
+async fn own_zone_is_preferred_while_it_is_available() {
     let mut fakes: Vec<Fake> = fakes::<2>(fine).await.into();
     let mut spec = ClusterSpec::new("test", fakes.iter().map(Fake::url));
     spec.zone = Some("b".to_owned());
@@ -117,7 +117,7 @@ async fn own_zone_is_kept_to_while_it_is_there() {
     assert_eq!(fakes[0].requests(), 20);
 }
 
-/// Requests that come one by one: nobody has more in flight, and only the time it takes tells.
+/// Sequential requests leave no load in flight, so only latency distinguishes the endpoints.
 #[tokio::test]
 async fn slow_endpoint_gets_less_than_its_share() {
     let slow = script(|exchange| async move {
@@ -160,7 +160,7 @@ async fn returned_endpoint_begins_with_a_part_of_its_share() {
     assert!((19..=20).contains(&given), "{given}");
 }
 
-/// What an apiserver's cache shows may be older than what another's showed before.
+/// The watch cache of one apiserver may be older than what the client has seen at another.
 #[tokio::test]
 async fn reads_of_a_cache_stay_with_one_endpoint() {
     let all = fakes::<3>(fine).await;
@@ -190,9 +190,9 @@ async fn reads_of_a_cache_stay_with_one_endpoint() {
     assert!(rest == [10, 0] || rest == [0, 10], "{rest:?}");
 }
 
-/// An apiserver that has just started would send a resumed watch back to a list.
+/// An apiserver that has just started would force a resumed watch to list again.
 #[tokio::test]
-async fn resumed_watches_avoid_who_has_just_come_back() {
+async fn resumed_watches_avoid_an_endpoint_that_has_just_returned() {
     let is_ready = Arc::new(AtomicBool::new(true));
     let returned = Fake::start(Options::default(), switched(&is_ready)).await;
     let stays = Fake::start(Options::default(), fine()).await;
@@ -216,7 +216,7 @@ async fn resumed_watches_avoid_who_has_just_come_back() {
     assert!(returned.requests() > 2, "other requests do not");
 }
 
-/// A list under way weighs what the last of its kind did: small requests go elsewhere.
+/// A list in flight counts by the size of the last such list, so small requests go elsewhere.
 #[tokio::test]
 async fn large_list_counts_for_more_than_one() {
     let listing = || {
@@ -227,7 +227,7 @@ async fn large_list_counts_for_more_than_one() {
             let hangs = exchange.request.uri().query().is_some();
             let head = http::Response::builder().body(()).unwrap();
             let mut stream = exchange.respond.send_response(head, false).unwrap();
-            // More than a stream's window: it goes out as it is read.
+            // The body exceeds a stream's window, so it is sent as the client reads it.
             let mut left = bytes::Bytes::from(vec![b'x'; 320 * 1024]);
             while !left.is_empty() {
                 stream.reserve_capacity(left.len());
@@ -295,8 +295,8 @@ fn refusing(is_refusing: &Arc<AtomicBool>) -> Script {
     })
 }
 
-/// One endpoint's flow control moves its caller elsewhere for as long as it says; what all say is
-/// passed on, and so is a 429 that is the answer itself.
+/// A 429 from one endpoint's flow control moves the caller elsewhere until `Retry-After`. The
+/// client gets the 429 if all endpoints return it, or if it is the result of the request itself.
 #[tokio::test]
 async fn caller_that_one_endpoint_throttles_is_served_by_others() {
     let first = Arc::new(AtomicBool::new(true));

@@ -1,5 +1,5 @@
-//! Whose fault a failure is: no client and no pod has a sound apiserver left out, and nothing that
-//! fails speaks for one.
+//! Failure attribution: no client or pod can get a healthy apiserver ejected, and no failure counts
+//! as a success.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -29,16 +29,16 @@ fn failed(rig: &Rig) -> u64 {
 }
 
 #[tokio::test]
-async fn a_content_that_breaks_is_its_senders_fault() {
+async fn a_malformed_body_gets_400_and_is_no_endpoint_failure() {
     let (rig, _fake) = before(script(|mut exchange| async move {
         content(&mut exchange.request).await;
     }))
     .await;
     let mut stream = rig.tls(&[b"http/1.1"]).await;
-    let said = format!(
+    let request = format!(
         "POST {PODS} HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\nzz\r\n"
     );
-    stream.write_all(said.as_bytes()).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
     let mut status = [0; 12];
     stream.read_exact(&mut status).await.unwrap();
     assert_eq!(
@@ -48,7 +48,7 @@ async fn a_content_that_breaks_is_its_senders_fault() {
 }
 
 #[tokio::test]
-async fn a_timeout_that_was_asked_for_is_no_fault() {
+async fn a_timeout_that_the_client_can_cause_is_no_endpoint_failure() {
     let (rig, _fake) = before(script(|it| answer(it, StatusCode::GATEWAY_TIMEOUT, "{}"))).await;
     let mut client = rig.http2().await;
     for (query, expected) in [
@@ -65,7 +65,7 @@ async fn a_timeout_that_was_asked_for_is_no_fault() {
 }
 
 #[tokio::test]
-async fn what_a_pod_breaks_off_is_no_fault_of_the_apiserver() {
+async fn a_reset_by_a_pod_is_no_endpoint_failure() {
     let resetting = script(|mut exchange: Exchange| async move {
         if exchange.request.uri().query().is_some() {
             let mut stream = exchange
@@ -79,7 +79,7 @@ async fn what_a_pod_breaks_off_is_no_fault_of_the_apiserver() {
     });
     let (rig, _fake) = before(resetting).await;
     let mut client = rig.http2().await;
-    for (path, is_fault) in [
+    for (path, is_failure) in [
         ("p/proxy/", false),
         ("p/log?follow=true", false),
         ("p", true),
@@ -90,14 +90,14 @@ async fn what_a_pod_breaks_off_is_no_fault_of_the_apiserver() {
         {
             assert!(response.status() == 504 || response.collect().await.is_err());
         }
-        assert_eq!(failed(&rig) > 0, is_fault, "{path}");
+        assert_eq!(failed(&rig) > 0, is_failure, "{path}");
     }
 }
 
 #[tokio::test]
-async fn failed_writes_do_not_keep_a_failing_endpoint_in() {
-    let (rig, _fake) = before(script(|it| {
-        answer(it, StatusCode::SERVICE_UNAVAILABLE, "{}")
+async fn failed_writes_do_not_prevent_an_ejection() {
+    let (rig, _fake) = before(script(|exchange| {
+        answer(exchange, StatusCode::SERVICE_UNAVAILABLE, "{}")
     }))
     .await;
     let mut client = rig.http2().await;
@@ -110,9 +110,9 @@ async fn failed_writes_do_not_keep_a_failing_endpoint_in() {
     assert_eq!(rig.cluster.endpoints()[0].gate, EjectionState::Ejected);
 }
 
-/// A real `/readyz` asks etcd, which is what is ill in most storms.
+/// A real `/readyz` checks etcd, which is the cause of most bursts of failures.
 #[tokio::test]
-async fn a_storm_of_failures_is_no_storm_of_probes() {
+async fn a_burst_of_failures_causes_no_burst_of_probes() {
     let probes = Arc::<AtomicUsize>::default();
     let counted = Arc::clone(&probes);
     let began = clock::now();
@@ -141,14 +141,14 @@ async fn a_storm_of_failures_is_no_storm_of_probes() {
 }
 
 #[tokio::test]
-async fn a_watch_that_is_not_begun_is_asked_elsewhere() {
+async fn a_watch_that_does_not_start_is_retried_elsewhere() {
     let stuck = script(|mut exchange| async move {
         let _ = std::future::poll_fn(|cx| exchange.respond.poll_reset(cx)).await;
     });
     let stuck = Fake::start(Options::default(), stuck).await;
-    let sound = Fake::start(Options::default(), fine()).await;
+    let healthy = Fake::start(Options::default(), fine()).await;
     for (urls, expected) in [
-        (vec![stuck.url(), sound.url()], 200),
+        (vec![stuck.url(), healthy.url()], 200),
         (vec![stuck.url()], 503),
     ] {
         let mut spec = ClusterSpec::new("test", urls);
@@ -162,7 +162,7 @@ async fn a_watch_that_is_not_begun_is_asked_elsewhere() {
                 .await
                 .unwrap();
             assert_eq!(response.status(), expected);
-            // On which client-go asks again, and does not list.
+            // With `Retry-After`, client-go retries the watch instead of listing again.
             assert_eq!(
                 response.headers().contains_key("retry-after"),
                 expected == 503
@@ -173,9 +173,9 @@ async fn a_watch_that_is_not_begun_is_asked_elsewhere() {
 }
 
 #[tokio::test]
-async fn one_ill_endpoint_fails_no_review() {
-    reviews_pass_beside(script(|it| {
-        answer(it, StatusCode::INTERNAL_SERVER_ERROR, "{}")
+async fn one_failing_endpoint_fails_no_review() {
+    reviews_pass_beside(script(|exchange| {
+        answer(exchange, StatusCode::INTERNAL_SERVER_ERROR, "{}")
     }))
     .await;
 }
@@ -189,12 +189,12 @@ async fn one_hung_endpoint_fails_no_review() {
     .await;
 }
 
-async fn reviews_pass_beside(ill: Script) {
-    let ill = Fake::start(Options::default(), ill).await;
-    let sound = Fake::start(Options::default(), fine()).await;
-    let rig = Rig::of([ill.url(), sound.url()]).await;
+async fn reviews_pass_beside(failing: Script) {
+    let failing = Fake::start(Options::default(), failing).await;
+    let healthy = Fake::start(Options::default(), fine()).await;
+    let rig = Rig::of([failing.url(), healthy.url()]).await;
     rig.probed().await;
-    while ill.requests() == 0 {
+    while failing.requests() == 0 {
         let called = rig
             .cluster
             .call("/review", Bytes::from_static(b"{}"), CallOptions::default());
@@ -203,16 +203,16 @@ async fn reviews_pass_beside(ill: Script) {
 }
 
 #[tokio::test]
-async fn timeouts_that_were_asked_for_use_up_no_replays_and_blame_neither_of_two() {
-    let saying = |status| {
+async fn client_timeouts_neither_exhaust_the_retry_budget_nor_count_as_failures() {
+    let returning = |status| {
         Fake::start(
             Options::default(),
             script(move |it| answer(it, status, "{}")),
         )
     };
     let both = [
-        saying(StatusCode::INTERNAL_SERVER_ERROR).await,
-        saying(StatusCode::GATEWAY_TIMEOUT).await,
+        returning(StatusCode::INTERNAL_SERVER_ERROR).await,
+        returning(StatusCode::GATEWAY_TIMEOUT).await,
     ];
     let rig = Rig::of(both.iter().map(Fake::url)).await;
     rig.probed().await;

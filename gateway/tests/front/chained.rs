@@ -1,9 +1,10 @@
-//! Smuggling by difference: a real nginx or `HAProxy` stands before the gateway and shares its
-//! connections to it among all clients, as smugglers need it.
+//! Request smuggling through parser differences. A real nginx or `HAProxy` runs in front of the
+//! gateway and shares its connections to it among all clients, which smuggling requires.
 //!
-//! The proxy stamps each request that it sees with a number. One that reaches the upstream without a
-//! stamp of its own was content to the proxy; and a victim's that comes back wrong was content to us.
-//! Skipped where the proxy is not installed.
+//! The proxy stamps each request that it parses with a unique number. If a request reaches the
+//! upstream without its own stamp, the proxy took it for a body. If the victim gets the wrong
+//! response, the gateway took its request for a body. A test is skipped if its proxy is not
+//! installed.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -54,7 +55,7 @@ struct Proxy(Child);
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        // It may have ended by itself, and the test has said so.
+        // If the process has already exited, the test has reported that.
         let _ = self.0.kill().and_then(|()| self.0.wait());
     }
 }
@@ -87,20 +88,20 @@ async fn compare((program, flag): (&str, &str), settings: &str) {
     let _proxy = Proxy(spawned.unwrap_or_else(|error| panic!("cannot start {program}: {error}")));
     until(|| std::os::unix::net::UnixStream::connect(&socket).is_ok()).await;
     let cases = [
-        ambiguous::heads(),
-        ambiguous::strays(),
+        ambiguous::headers(),
+        ambiguous::stray_bytes(),
         ambiguous::chunks(),
         unread(),
     ]
     .concat();
     let mut passed = 0;
     for case in &cases {
-        let answered = ask(&socket, &format!("{case}{SECOND}")).await;
-        passed += usize::from(answered.starts_with("HTTP/1.1 200"));
-        let answered = ask(&socket, VICTIM).await;
+        let response = send_raw(&socket, &format!("{case}{SECOND}")).await;
+        passed += usize::from(response.starts_with("HTTP/1.1 200"));
+        let response = send_raw(&socket, VICTIM).await;
         assert!(
-            answered.starts_with("HTTP/1.1 202"),
-            "after {case:?}: {answered:?}"
+            response.starts_with("HTTP/1.1 202"),
+            "after {case:?}: {response:?}"
         );
         let stamps = stamps.lock();
         let own: HashSet<_> = stamps.iter().flatten().collect();
@@ -110,7 +111,7 @@ async fn compare((program, flag): (&str, &str), settings: &str) {
     assert!(passed > 0, "nothing was compared");
 }
 
-/// Requests whose content is a request, and which are served or refused with no need to read it.
+/// Requests whose body is another request, and which need no body to be served or rejected.
 fn unread() -> Vec<String> {
     let length = SECOND.len();
     let framed = |line| {
@@ -132,12 +133,12 @@ fn unread() -> Vec<String> {
     .concat()
 }
 
-/// An upstream that notes each request's stamp, and answers 202 to the victim alone.
+/// An upstream that records each request's stamp, and returns 202 only to the victim.
 async fn origin() -> (Fake, Arc<Mutex<Vec<Option<HeaderValue>>>>) {
     let stamps = Arc::<Mutex<Vec<_>>>::default();
-    let noted = Arc::clone(&stamps);
+    let recorded = Arc::clone(&stamps);
     let act = move |mut exchange: Exchange| {
-        noted
+        recorded
             .lock()
             .push(exchange.request.headers().get("x-stamp").cloned());
         async move {
@@ -152,12 +153,12 @@ async fn origin() -> (Fake, Arc<Mutex<Vec<Option<HeaderValue>>>>) {
     (Fake::start(Options::default(), script(act)).await, stamps)
 }
 
-/// All that the proxy answers before it closes.
-async fn ask(socket: &Path, text: &str) -> String {
+/// Sends `text`, and returns all that the proxy sends before it closes the connection.
+async fn send_raw(socket: &Path, text: &str) -> String {
     let mut stream = UnixStream::connect(socket).await.unwrap();
     stream.write_all(text.as_bytes()).await.unwrap();
-    let mut answered = Vec::new();
-    let reading = tokio::time::timeout(Duration::from_secs(30), stream.read_to_end(&mut answered));
+    let mut response = Vec::new();
+    let reading = tokio::time::timeout(Duration::from_secs(30), stream.read_to_end(&mut response));
     assert!(reading.await.is_ok(), "open after {text:?}");
-    String::from_utf8_lossy(&answered).into_owned()
+    String::from_utf8_lossy(&response).into_owned()
 }

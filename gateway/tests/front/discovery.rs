@@ -1,5 +1,5 @@
-//! How endpoints are found: the addresses of a name, and the slice that apiservers keep of
-//! themselves, which is listed and then watched.
+//! Endpoint discovery, by DNS and by listing and watching the EndpointSlice that apiservers
+//! publish.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,22 +18,22 @@ use crate::threshold::at_most;
 
 const POD: &str = "/api/v1/namespaces/n/pods/p";
 
-/// What apiservers say of the slice, all the same.
+/// The EndpointSlice, which all fake apiservers share.
 #[derive(Clone, Default)]
 struct Slice {
-    inner: Arc<Mutex<Told>>,
+    inner: Arc<Mutex<SliceState>>,
 }
 
 #[derive(Default)]
-struct Told {
+struct SliceState {
     version: u32,
     port: u16,
-    /// The last parts of the addresses.
+    /// The last byte of each address.
     hosts: Vec<u8>,
     refused: Vec<Verb>,
-    /// Everything is answered with 503.
-    is_out: bool,
-    asked: Vec<(Verb, String)>,
+    /// Whether every request for the slice gets 503.
+    is_unavailable: bool,
+    requests: Vec<(Verb, String)>,
     watches: Vec<mpsc::UnboundedSender<String>>,
 }
 
@@ -45,38 +45,39 @@ enum Verb {
 }
 
 impl Slice {
-    /// Changes it, and says so to nobody.
+    /// Changes the slice without sending an event.
     fn set(&self, hosts: &[u8]) {
-        let mut told = self.inner.lock();
-        told.version += 10;
-        told.hosts = hosts.to_vec();
+        let mut state = self.inner.lock();
+        state.version += 10;
+        state.hosts = hosts.to_vec();
     }
 
-    /// Changes it and says so.
+    /// Changes the slice and sends the event.
     fn change(&self, hosts: &[u8]) {
         self.set(hosts);
         let object = self.inner.lock().object();
-        self.say(&format!(r#"{{"type":"MODIFIED","object":{object}}}"#));
+        self.send(&format!(r#"{{"type":"MODIFIED","object":{object}}}"#));
     }
 
-    /// Says a line to those who watch.
-    fn say(&self, line: &str) {
-        let mut told = self.inner.lock();
-        told.watches
+    /// Sends a line to all watches.
+    fn send(&self, line: &str) {
+        let mut state = self.inner.lock();
+        state
+            .watches
             .retain(|it| it.send(format!("{line}\n")).is_ok());
     }
 
-    fn asked(&self, verb: Verb) -> Vec<String> {
-        let told = self.inner.lock();
-        let asked = told.asked.iter().filter(|(it, _)| *it == verb);
-        asked.map(|(_, query)| query.clone()).collect()
+    fn requests(&self, verb: Verb) -> Vec<String> {
+        let state = self.inner.lock();
+        let requests = state.requests.iter().filter(|(it, _)| *it == verb);
+        requests.map(|(_, query)| query.clone()).collect()
     }
 
     fn refuse(&self, verbs: &[Verb]) {
         self.inner.lock().refused = verbs.to_vec();
     }
 
-    /// Ends all watches, as an apiserver does in the end.
+    /// Closes all watches, as an apiserver does when they time out.
     fn close(&self) {
         self.inner.lock().watches.clear();
     }
@@ -95,10 +96,12 @@ impl Slice {
             return answer(exchange, StatusCode::OK, "{}").await;
         }
         let query = uri.query().unwrap_or_default().to_owned();
-        let verb = match uri.path().ends_with("/kubernetes") {
-            true => Verb::Get,
-            false if query.contains("watch=true") => Verb::Watch,
-            false => Verb::List,
+        let verb = if uri.path().ends_with("/kubernetes") {
+            Verb::Get
+        } else if query.contains("watch=true") {
+            Verb::Watch
+        } else {
+            Verb::List
         };
         let (status, first, mut more) = self.inner.lock().answer(verb, query);
         let head = http::Response::builder().status(status).body(()).unwrap();
@@ -119,9 +122,9 @@ impl Slice {
 
 type Lines = mpsc::UnboundedReceiver<String>;
 
-impl Told {
+impl SliceState {
     fn object(&self) -> String {
-        let Told {
+        let SliceState {
             version,
             port,
             hosts,
@@ -136,8 +139,8 @@ impl Told {
     }
 
     fn answer(&mut self, verb: Verb, query: String) -> (u16, String, Option<Lines>) {
-        self.asked.push((verb, query));
-        if self.is_out {
+        self.requests.push((verb, query));
+        if self.is_unavailable {
             return (503, "out".to_owned(), None);
         }
         if self.refused.contains(&verb) {
@@ -162,7 +165,7 @@ impl Told {
     }
 }
 
-/// Apiservers on one port each, of 127.0.0.1, 127.0.0.2 and so on.
+/// Starts apiservers on the same port of 127.0.0.1, 127.0.0.2 and so on.
 async fn apiservers(slice: &Slice, count: u8) -> Vec<Fake> {
     let first = Fake::start(Options::default(), slice.script()).await;
     let port = first.address.port();
@@ -187,7 +190,7 @@ fn found_by_slice(bootstrap: &Fake, interval: Duration, watch_for: Duration) -> 
     spec
 }
 
-/// An hour, so that nothing here is found by asking again.
+/// An interval so long that no test can pass by polling.
 const LONG: Duration = Duration::from_secs(3600);
 
 impl Rig {
@@ -239,17 +242,17 @@ async fn dns_failure_leaves_the_static_endpoint_serving() {
     assert_eq!(client.get(POD).await.status(), StatusCode::OK);
 }
 
-/// The cluster says which its apiservers are; they change under load, no request fails, and each
-/// change is there within a second of its event, without a further question.
+/// The apiservers change under load. No request fails, and each change applies within a second of
+/// its event, without another list.
 #[tokio::test]
-async fn endpoints_that_come_and_go_are_known_by_a_watch() {
+async fn a_watch_discovers_added_and_removed_endpoints() {
     let slice = Slice::default();
     let bootstrap = Fake::start(Options::default(), slice.script()).await;
     let all = apiservers(&slice, 3).await;
     slice.set(&[1]);
     let rig = Rig::with(found_by_slice(&bootstrap, LONG, LONG), alice()).await;
     let mut client = rig.http2().await;
-    until(|| slice.asked(Verb::Watch).len() == 1 && rig.has(&all[0])).await;
+    until(|| slice.requests(Verb::Watch).len() == 1 && rig.has(&all[0])).await;
     for count in [3, 1, 2] {
         let changed = clock::now();
         slice.change(&[1, 2, 3][..count]);
@@ -264,7 +267,11 @@ async fn endpoints_that_come_and_go_are_known_by_a_watch() {
         );
         let expected: Vec<String> = all.iter().take(count).map(Fake::url).collect();
         let expected = [expected, vec![bootstrap.url()]].concat();
-        assert_eq!(rig.ids(), expected, "what is written stays in reserve");
+        assert_eq!(
+            rig.ids(),
+            expected,
+            "the configured endpoint stays in reserve"
+        );
     }
     let is_ready = || {
         let all = rig.cluster.endpoints();
@@ -277,9 +284,9 @@ async fn endpoints_that_come_and_go_are_known_by_a_watch() {
         assert_eq!(client.get(POD).await.status(), StatusCode::OK);
     }
     assert!(all[1].seen.requests.load(Ordering::SeqCst) > before);
-    assert_eq!(slice.asked(Verb::List).len(), 1);
-    assert_eq!(slice.asked(Verb::Get).len(), 0);
-    let watches = slice.asked(Verb::Watch);
+    assert_eq!(slice.requests(Verb::List).len(), 1);
+    assert_eq!(slice.requests(Verb::Get).len(), 0);
+    let watches = slice.requests(Verb::Watch);
     let first = watches.first().unwrap();
     for word in [
         "fieldSelector=metadata.name%3Dkubernetes",
@@ -291,22 +298,22 @@ async fn endpoints_that_come_and_go_are_known_by_a_watch() {
     }
 }
 
-/// A watch that ends goes on from where it was, which bookmarks move along; one whose apiserver
-/// dies goes on at another.
+/// A closed watch resumes from the last resource version, including that of a bookmark. If its
+/// apiserver dies, it resumes at another.
 #[tokio::test]
-async fn a_watch_that_ends_goes_on_from_where_it_was() {
+async fn a_closed_watch_resumes_from_its_last_version() {
     let slice = Slice::default();
     let mut all = apiservers(&slice, 2).await;
     slice.set(&[1, 2]);
     let rig = Rig::with(found_by_slice(&all[0], LONG, LONG), alice()).await;
-    until(|| slice.asked(Verb::Watch).len() == 1 && rig.ids().len() == 2).await;
+    until(|| slice.requests(Verb::Watch).len() == 1 && rig.ids().len() == 2).await;
     let bookmark = r#"{"type":"BOOKMARK","object":{"metadata":{"resourceVersion":"77"}}}"#;
-    slice.say(bookmark);
+    slice.send(bookmark);
     slice.close();
-    until(|| slice.asked(Verb::Watch).len() == 2).await;
-    let asked = slice.asked(Verb::Watch);
-    assert!(asked[1].contains("resourceVersion=77"), "{asked:?}");
-    assert_eq!(slice.asked(Verb::List).len(), 1);
+    until(|| slice.requests(Verb::Watch).len() == 2).await;
+    let requests = slice.requests(Verb::Watch);
+    assert!(requests[1].contains("resourceVersion=77"), "{requests:?}");
+    assert_eq!(slice.requests(Verb::List).len(), 1);
 
     let holder = |fake: &Fake| {
         let endpoints = rig.cluster.endpoints();
@@ -316,79 +323,79 @@ async fn a_watch_that_ends_goes_on_from_where_it_was() {
     until(|| all.iter().any(holder)).await;
     let at = all.iter().position(holder).unwrap();
     all.remove(at).kill();
-    until(|| slice.asked(Verb::Watch).len() == 3).await;
+    until(|| slice.requests(Verb::Watch).len() == 3).await;
     until(|| all.iter().any(holder)).await;
     slice.change(&[1, 2, 3]);
     until(|| rig.ids().len() == 3).await;
-    assert_eq!(slice.asked(Verb::List).len(), 1);
+    assert_eq!(slice.requests(Verb::List).len(), 1);
 }
 
-/// Of a version that is gone nothing is known any more: the list says what there is.
+/// After a 410, events may have been missed, so only a new list gives the current endpoints.
 #[tokio::test]
-async fn a_version_that_is_gone_is_listed_anew() {
+async fn an_expired_version_causes_a_new_list() {
     let slice = Slice::default();
     let all = apiservers(&slice, 3).await;
     slice.set(&[1]);
     let rig = Rig::with(found_by_slice(&all[0], LONG, LONG), alice()).await;
-    until(|| slice.asked(Verb::Watch).len() == 1).await;
+    until(|| slice.requests(Verb::Watch).len() == 1).await;
     slice.set(&[1, 2]);
-    slice.say(r#"{"type":"ERROR","object":{"kind":"Status","code":410,"reason":"Expired"}}"#);
+    slice.send(r#"{"type":"ERROR","object":{"kind":"Status","code":410,"reason":"Expired"}}"#);
     until(|| rig.has(&all[1])).await;
-    until(|| slice.asked(Verb::Watch).len() == 2).await;
-    assert_eq!(slice.asked(Verb::List).len(), 2);
-    // Neither is there sense in this.
+    until(|| slice.requests(Verb::Watch).len() == 2).await;
+    assert_eq!(slice.requests(Verb::List).len(), 2);
+    // An event that cannot be parsed also causes a new list.
     slice.set(&[1, 2, 3]);
-    slice.say("what?");
+    slice.send("what?");
     until(|| rig.has(&all[2])).await;
-    until(|| slice.asked(Verb::Watch).len() == 3).await;
-    let asked = slice.asked(Verb::Watch);
-    assert!(asked[2].contains("resourceVersion=30"), "{asked:?}");
+    until(|| slice.requests(Verb::Watch).len() == 3).await;
+    let requests = slice.requests(Verb::Watch);
+    assert!(requests[2].contains("resourceVersion=30"), "{requests:?}");
 }
 
-/// An apiserver that neither says anything nor ends the watch is left after a while.
+/// If an apiserver neither sends events nor closes the watch, the gateway starts a new one.
 #[tokio::test]
-async fn a_silent_watch_is_given_up() {
+async fn a_silent_watch_times_out() {
     let slice = Slice::default();
     let all = apiservers(&slice, 1).await;
     slice.set(&[1]);
     let second = Duration::from_secs(1);
     let rig = Rig::with(found_by_slice(&all[0], LONG, second), alice()).await;
-    until(|| slice.asked(Verb::Watch).len() == 2).await;
-    let asked = slice.asked(Verb::Watch);
-    assert!(asked[1].contains("timeoutSeconds=1"), "{asked:?}");
-    assert!(asked[1].contains("resourceVersion=10"), "{asked:?}");
-    assert_eq!(slice.asked(Verb::List).len(), 1);
+    until(|| slice.requests(Verb::Watch).len() == 2).await;
+    let requests = slice.requests(Verb::Watch);
+    assert!(requests[1].contains("timeoutSeconds=1"), "{requests:?}");
+    assert!(requests[1].contains("resourceVersion=10"), "{requests:?}");
+    assert_eq!(slice.requests(Verb::List).len(), 1);
     assert!(rig.has(&all[0]));
 }
 
-/// Whatever the source says or does not say, there are endpoints.
+/// The last known endpoints remain if the slice is empty, deleted or unavailable.
 #[tokio::test]
-async fn endpoints_stay_while_nobody_knows_them() {
+async fn endpoints_stay_while_the_slice_is_empty_or_unavailable() {
     let slice = Slice::default();
     let all = apiservers(&slice, 2).await;
     slice.set(&[1, 2]);
     let rig = Rig::with(found_by_slice(&all[0], LONG, LONG), alice()).await;
-    until(|| slice.asked(Verb::Watch).len() == 1).await;
+    until(|| slice.requests(Verb::Watch).len() == 1).await;
     let both = rig.ids();
     assert_eq!(both.len(), 2);
     slice.change(&[]);
-    slice.say(
+    slice.send(
         r#"{"type":"DELETED","object":{"metadata":{"name":"kubernetes","resourceVersion":"25"}}}"#,
     );
-    slice.inner.lock().is_out = true;
+    slice.inner.lock().is_unavailable = true;
     slice.close();
-    until(|| slice.asked(Verb::List).len() >= 3).await;
+    until(|| slice.requests(Verb::List).len() >= 3).await;
     assert_eq!(rig.ids(), both);
     let mut client = rig.http2().await;
     assert_eq!(client.get(POD).await.status(), StatusCode::OK);
-    slice.inner.lock().is_out = false;
+    slice.inner.lock().is_unavailable = false;
     slice.set(&[1]);
     until(|| rig.ids() == [all[0].url()]).await;
 }
 
-/// Who may not watch asks, by what is allowed.
+/// Without permission to watch, the gateway polls with list, or with get if that is forbidden too.
 #[tokio::test]
-async fn a_watch_that_is_forbidden_is_asked_for_instead() {
+async fn a_forbidden_watch_falls_back_to_polling() {
     for (refused, verb) in [
         (&[Verb::Watch][..], Verb::List),
         (&[Verb::Watch, Verb::List], Verb::Get),
@@ -399,24 +406,27 @@ async fn a_watch_that_is_forbidden_is_asked_for_instead() {
         slice.refuse(refused);
         let interval = Duration::from_millis(20);
         let rig = Rig::with(found_by_slice(&all[0], interval, LONG), alice()).await;
-        until(|| slice.asked(verb).len() > 3).await;
+        until(|| slice.requests(verb).len() > 3).await;
         assert_eq!(rig.ids(), [all[0].url()]);
         slice.set(&[1, 2]);
         until(|| rig.has(&all[1])).await;
-        assert!(slice.asked(Verb::Watch).len() <= 1, "not again and again");
+        assert!(
+            slice.requests(Verb::Watch).len() <= 1,
+            "a forbidden watch is not retried"
+        );
     }
 }
 
-/// An apiserver that starts refuses everybody, and its refusals are not remembered for long.
+/// A starting apiserver returns 403 to everybody, so the gateway soon tries to watch again.
 #[tokio::test]
-async fn refusals_to_everything_are_not_kept() {
+async fn watching_resumes_after_all_verbs_were_forbidden() {
     let slice = Slice::default();
     let all = apiservers(&slice, 2).await;
     slice.set(&[1, 2]);
     slice.refuse(&[Verb::Watch, Verb::List, Verb::Get]);
     let rig = Rig::with(found_by_slice(&all[0], LONG, LONG), alice()).await;
-    until(|| slice.asked(Verb::Get).len() >= 2).await;
+    until(|| slice.requests(Verb::Get).len() >= 2).await;
     assert_eq!(rig.ids(), [all[0].url()]);
     slice.refuse(&[]);
-    until(|| rig.has(&all[1]) && slice.asked(Verb::Watch).len() == 1).await;
+    until(|| rig.has(&all[1]) && slice.requests(Verb::Watch).len() == 1).await;
 }

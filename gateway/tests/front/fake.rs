@@ -1,5 +1,5 @@
-//! A kube-apiserver that does what a test tells it: HTTP/2 by h2 itself, so that streams can be
-//! refused, reset and cut, and HTTP/1.1 for upgrades, on one port.
+//! A scripted kube-apiserver. On one port it serves HTTP/1.1 for upgrades, and HTTP/2 directly with
+//! h2, so that a test can refuse, reset and cut streams.
 
 use std::future::Future;
 use std::io;
@@ -26,7 +26,7 @@ pub(crate) struct Exchange {
     pub(crate) connection: Control,
 }
 
-/// What can be done to the connection a request came on.
+/// Controls the connection on which a request arrived.
 #[derive(Clone)]
 pub(crate) struct Control {
     pub(crate) goaway: CancellationToken,
@@ -46,7 +46,7 @@ impl Control {
 pub(crate) type Script =
     Arc<dyn Fn(Exchange) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
 
-/// What an upgrade request is answered with, byte for byte, and whether bytes are echoed after.
+/// The exact response to an upgrade request, and whether later bytes are echoed.
 #[derive(Clone)]
 pub(crate) struct UpgradeAnswer {
     pub(crate) head: String,
@@ -115,16 +115,13 @@ impl Fake {
             cut: CancellationToken::new(),
             reservation,
         };
-        let serving = accept(listener, options, script, fake.parts());
+        let seen = Arc::clone(&fake.seen);
+        let serving = accept(listener, options, script, seen, fake.cut.clone());
         let stop = fake.stop.clone();
         tokio::spawn(async move {
             tokio::select! { () = serving => {}, () = stop.cancelled() => {} }
         });
         fake
-    }
-
-    fn parts(&self) -> (Arc<Seen>, CancellationToken) {
-        (Arc::clone(&self.seen), self.cut.clone())
     }
 
     pub(crate) fn url(&self) -> String {
@@ -160,7 +157,8 @@ async fn accept(
     listener: TcpListener,
     options: Options,
     script: Script,
-    (seen, cut): (Arc<Seen>, CancellationToken),
+    seen: Arc<Seen>,
+    cut: CancellationToken,
 ) {
     while let Ok((stream, _)) = listener.accept().await {
         stream.set_nodelay(true).unwrap();
@@ -211,12 +209,12 @@ async fn serve(
     else {
         return;
     };
-    let mut said_goodbye = false;
+    let mut has_sent_goaway = false;
     loop {
         let accepted = tokio::select! {
             biased;
-            () = control.goaway.cancelled(), if !said_goodbye => {
-                said_goodbye = true;
+            () = control.goaway.cancelled(), if !has_sent_goaway => {
+                has_sent_goaway = true;
                 connection.graceful_shutdown();
                 continue;
             }
@@ -237,8 +235,9 @@ async fn serve(
     }
 }
 
-/// A socket that goes on reading for a while after it was given up, as Go's server does: closed
-/// with bytes unread, TCP would take back what was sent last, the GOAWAY among it.
+/// A socket that keeps reading for a while after it is dropped, as Go's server does. Closing it
+/// with unread bytes would reset the connection and discard the last data sent, including the
+/// GOAWAY.
 struct Linger(Option<TcpStream>, Arc<AtomicBool>);
 
 impl Linger {
@@ -294,7 +293,7 @@ impl Drop for Linger {
     }
 }
 
-/// Reads one HTTP/1.1 head, answers as told, and echoes or records what follows.
+/// Reads the headers of an HTTP/1.1 request, sends the response, and records or echoes the rest.
 async fn upgrade(mut stream: TcpStream, answer: UpgradeAnswer, seen: Arc<Seen>) {
     let mut read = Vec::new();
     let end = loop {
@@ -326,7 +325,7 @@ async fn upgrade(mut stream: TcpStream, answer: UpgradeAnswer, seen: Arc<Seen>) 
     let _ = stream.shutdown().await;
 }
 
-/// A script out of an async function; readiness probes are answered well.
+/// Makes a script from an async function. Readiness probes get 200.
 pub(crate) fn script<F, R>(act: F) -> Script
 where
     F: Fn(Exchange) -> R + Send + Sync + 'static,
@@ -344,7 +343,7 @@ where
     })
 }
 
-/// Answers everything with a small JSON object.
+/// Responds to every request with a small JSON object.
 pub(crate) fn fine() -> Script {
     script(|exchange| answer(exchange, StatusCode::OK, "{}"))
 }
@@ -355,7 +354,7 @@ pub(crate) async fn answer(mut exchange: Exchange, status: StatusCode, body: &'s
         .header("content-type", "application/json")
         .body(())
         .unwrap();
-    // The peer may have left; that is the test's business.
+    // The peer may have disconnected, which the test checks if it matters.
     if let Ok(mut stream) = exchange.respond.send_response(response, body.is_empty())
         && !body.is_empty()
     {
@@ -363,7 +362,7 @@ pub(crate) async fn answer(mut exchange: Exchange, status: StatusCode, body: &'s
     }
 }
 
-/// Reads a request's content to its end.
+/// Reads a request's whole body.
 pub(crate) async fn content(request: &mut Request<h2::RecvStream>) -> Vec<u8> {
     let mut all = Vec::new();
     while let Some(Ok(data)) = request.body_mut().data().await {

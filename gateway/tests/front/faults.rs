@@ -1,4 +1,4 @@
-//! What clients see of an upstream that misbehaves: as little as can be.
+//! Upstream failures, which the gateway hides from clients where that is safe.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -20,13 +20,13 @@ const PODS: &str = "/api/v1/namespaces/n/pods";
 /// Its creates are balanced, unlike those in a namespace.
 const NODES: &str = "/api/v1/nodes";
 
-/// An address where nobody listens.
+/// An address on which nothing listens.
 fn nowhere() -> String {
     format!("http://127.0.0.1:{}", sluice_testkit::ports::free())
 }
 
-/// Nobody is answered before half of them are there at once, which one connection after the other
-/// would never bring about.
+/// No request gets a response until half of them have arrived, which needs several connections at
+/// once.
 #[tokio::test]
 async fn streams_beyond_the_limit_get_further_connections() {
     // The process's budget of wide windows divides these lists between two pools.
@@ -102,11 +102,11 @@ async fn watches_do_not_crowd_out_short_requests() {
     until(|| rig.cluster.endpoints()[0].long_running == 0).await;
 }
 
-/// Every verb: a stream that the endpoint refuses is sent elsewhere, with all of its content.
+/// A write whose stream is refused is retried on another endpoint with its whole body.
 #[tokio::test]
-async fn refused_stream_is_sent_elsewhere_with_its_content() {
+async fn refused_stream_is_retried_elsewhere_with_its_body() {
     let refusing = script(|mut exchange| async move {
-        // Late, so that the content is on its way already.
+        // The delay lets the gateway start sending the body.
         tokio::time::sleep(Duration::from_millis(20)).await;
         exchange.respond.send_reset(h2::Reason::REFUSED_STREAM);
     });
@@ -131,7 +131,7 @@ async fn refused_stream_is_sent_elsewhere_with_its_content() {
 }
 
 #[tokio::test]
-async fn content_too_large_to_keep_is_not_sent_twice() {
+async fn body_too_large_to_buffer_is_not_sent_twice() {
     let refusing = script(|mut exchange| async move {
         let mut seen = 0;
         while seen < 4 * 1024 * 1024 {
@@ -172,10 +172,10 @@ fn refuser_like() -> crate::fake::Script {
     })
 }
 
-/// GOAWAY after every forty requests of a connection, eight clients, reads and writes: nobody
-/// notices, and nothing is carried out twice.
+/// Each connection gets GOAWAY after forty requests, while eight clients read and write. No request
+/// fails, and no write is executed twice.
 #[tokio::test(flavor = "multi_thread")]
-async fn goaways_are_noticed_by_nobody() {
+async fn goaways_fail_no_request() {
     let done = Arc::new(Mutex::new(Vec::<String>::new()));
     let counts = Arc::new(Mutex::new(std::collections::HashMap::<usize, usize>::new()));
     let kept = Arc::clone(&done);
@@ -234,7 +234,11 @@ async fn goaways_are_noticed_by_nobody() {
         "{} connections",
         fake.connections()
     );
-    assert_eq!(rig.cluster.endpoints()[0].failed, 0, "leaving is no fault");
+    assert_eq!(
+        rig.cluster.endpoints()[0].failed,
+        0,
+        "a GOAWAY is no failure"
+    );
 }
 
 #[tokio::test]
@@ -242,7 +246,7 @@ async fn unsent_request_is_retried_on_another_endpoint() {
     let gone = Fake::start(Options::default(), fine()).await;
     let stays = Fake::start(Options::default(), fine()).await;
     let mut spec = ClusterSpec::new("test", [gone.url(), stays.url()]);
-    // Requests have to find it out, not probes.
+    // Requests must detect the failure before probes do.
     spec.health.fall = NonZeroU32::MAX;
     spec.ejection.base_time = Duration::from_secs(3600);
     let rig = Rig::with(spec, alice()).await;
@@ -259,7 +263,7 @@ async fn unsent_request_is_retried_on_another_endpoint() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_503_with_a_short_wait() {
+async fn unreachable_endpoints_give_503_with_a_short_retry_after() {
     let rig = Rig::of([nowhere(), nowhere()]).await;
     let response = rig.http2().await.get(PODS).await;
     assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
@@ -296,8 +300,8 @@ async fn sent_write_that_breaks_is_not_replayed_but_a_read_is() {
     assert!(rig.cluster.counters().retries.load(Ordering::Relaxed) >= 1);
 }
 
-/// Breaks its connection in an answer, at the place that the query names.
-fn breaking_in_an_answer() -> crate::fake::Script {
+/// Breaks its connection during a response, at the point that the query names.
+fn breaking_in_a_response() -> crate::fake::Script {
     script(|mut exchange| async move {
         let place = exchange
             .request
@@ -335,12 +339,12 @@ fn breaking_in_an_answer() -> crate::fake::Script {
     })
 }
 
-/// A read whose answer has begun and whose apiserver is killed then: nothing has reached the
-/// client, so another one is asked.
+/// The apiserver is killed just after its response has begun. Nothing has reached the client, so
+/// the read is retried on another endpoint.
 #[tokio::test]
-async fn answer_that_breaks_at_its_beginning_is_had_elsewhere() {
+async fn response_that_breaks_early_is_retried_elsewhere() {
     for place in ["after-head", "in-content", "in-told-content"] {
-        let breaker = Fake::start(Options::default(), breaking_in_an_answer()).await;
+        let breaker = Fake::start(Options::default(), breaking_in_a_response()).await;
         let healthy = Fake::start(Options::default(), fine()).await;
         let rig = Rig::of([breaker.url(), healthy.url()]).await;
         rig.probed().await;
@@ -356,12 +360,12 @@ async fn answer_that_breaks_at_its_beginning_is_had_elsewhere() {
     }
 }
 
-/// What has been told whole is whole, though the stream's end is lost; what has been passed on
-/// breaks off; and a write is never sent again.
+/// A body that has reached its Content-Length is complete even if the end of the stream is lost. A
+/// partly forwarded body is reset, and the request is not retried.
 #[tokio::test]
-async fn answer_that_breaks_later_is_cut_and_not_asked_for_again() {
+async fn response_that_breaks_later_is_reset_and_not_retried() {
     use http_body_util::BodyExt as _;
-    let breaker = Fake::start(Options::default(), breaking_in_an_answer()).await;
+    let breaker = Fake::start(Options::default(), breaking_in_a_response()).await;
     let rig = Rig::of([breaker.url()]).await;
     let mut client = rig.http2().await;
     let whole = client.get(&format!("{PODS}?in-its-end")).await;
@@ -377,13 +381,13 @@ async fn answer_that_breaks_later_is_cut_and_not_asked_for_again() {
     assert!(write.into_body().collect().await.is_err());
     assert_eq!(breaker.requests(), 3, "each once");
     until(|| rig.cluster.endpoints()[0].connections == 0).await;
-    // Nobody else to ask: an answer of the gateway's own, and no broken one.
+    // With no other endpoint, the client gets the gateway's error instead of a broken response.
     let alone = client.get(&format!("{PODS}?after-head")).await;
     assert_eq!(alone.status(), StatusCode::GATEWAY_TIMEOUT);
 }
 
 #[tokio::test]
-async fn missing_answer_is_504_and_a_watch_may_wait() {
+async fn missing_response_is_504_and_a_watch_may_wait() {
     let silent = script(|mut exchange| async move {
         if exchange.request.uri().query().is_some() {
             tokio::time::sleep(Duration::from_millis(400)).await;
@@ -403,10 +407,10 @@ async fn missing_answer_is_504_and_a_watch_may_wait() {
     assert_eq!(text(watch).await, "{}\n", "an aggregated server's");
 }
 
-/// One of two answers every read with 503: clients do not see it, it is left out for a while, and
-/// a fault of an aggregated group is not held against anybody.
+/// One of two endpoints returns 503 to every read. It is ejected, and clients see no error. Errors
+/// of an aggregated API do not count against it.
 #[tokio::test]
-async fn failing_endpoint_is_left_out_and_others_answer() {
+async fn failing_endpoint_is_ejected_and_others_serve() {
     let failing = script(|exchange| answer(exchange, StatusCode::SERVICE_UNAVAILABLE, "{}"));
     let sick = Fake::start(Options::default(), failing).await;
     let healthy = Fake::start(Options::default(), fine()).await;
@@ -427,7 +431,7 @@ async fn failing_endpoint_is_left_out_and_others_answer() {
     assert_eq!(
         sick.requests() - before,
         5,
-        "five in a row, then it is left out"
+        "it is ejected after five failures in a row"
     );
 }
 
@@ -451,7 +455,7 @@ async fn ejected_endpoint_is_used_when_no_other_is_left() {
         assert_eq!(
             status,
             StatusCode::INTERNAL_SERVER_ERROR,
-            "the upstream's own answer"
+            "the upstream's own response"
         );
     }
     assert_eq!(rig.cluster.endpoints()[0].gate, EjectionState::Ejected);
@@ -514,7 +518,7 @@ async fn killed_endpoint_costs_no_read() {
 }
 
 #[tokio::test]
-async fn unread_answer_holds_the_upstream_back() {
+async fn unread_response_applies_backpressure_to_the_upstream() {
     const BYTES: usize = 16 << 20;
     let sent = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&sent);
@@ -555,7 +559,7 @@ async fn unread_answer_holds_the_upstream_back() {
 }
 
 #[tokio::test]
-async fn reload_keeps_what_it_can_and_answers_say_who_served() {
+async fn reload_keeps_the_connections_of_remaining_endpoints() {
     let first = Fake::start(Options::default(), fine()).await;
     let second = Fake::start(Options::default(), fine()).await;
     let rig = Rig::of([first.url()]).await;
@@ -668,9 +672,9 @@ async fn served_is_reported_to_the_pipeline() {
     );
 }
 
-/// A client that sends slowly is told so; the endpoint that waits with us is not to blame.
+/// A client that sends its body too slowly gets 408, which does not count against the endpoint.
 #[tokio::test]
-async fn slow_content_is_the_clients_fault() {
+async fn slow_body_gets_408_and_is_no_endpoint_failure() {
     let reading = script(|mut exchange| async move {
         content(&mut exchange.request).await;
         answer(exchange, StatusCode::OK, "{}").await;
@@ -692,10 +696,10 @@ async fn slow_content_is_the_clients_fault() {
     assert_eq!(rig.cluster.endpoints()[0].failed, 0);
 }
 
-/// An answer that stops in the middle is given up, and speaks against its endpoint; a log that is
-/// followed may be silent, and is cut off for all to see when the gateway has to end it.
+/// A response that stalls is reset, and counts against its endpoint. A followed log may be silent,
+/// and its client sees an error when the gateway has to close it.
 #[tokio::test]
-async fn stalled_answer_is_given_up_and_a_silent_log_is_not() {
+async fn stalled_response_times_out_and_a_silent_log_does_not() {
     use http_body_util::BodyExt as _;
     let stalling = script(|mut exchange| async move {
         let head = Response::builder().body(()).unwrap();
@@ -744,7 +748,7 @@ async fn a_write_whose_response_breaks_after_its_headers_gets_504() {
         content(&mut exchange.request).await;
         let head = Response::builder().status(201).body(()).unwrap();
         let _stream = exchange.respond.send_response(head, false).unwrap();
-        // The head has to leave before the connection does.
+        // The headers must be sent before the connection closes.
         tokio::time::sleep(Duration::from_millis(50)).await;
         exchange.connection.cut.cancel();
     });

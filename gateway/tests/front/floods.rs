@@ -1,5 +1,5 @@
-//! HTTP/2 clients that make work without asking for anything. h2's limits close some of them; none
-//! keeps a neighbour on another connection from being served.
+//! HTTP/2 clients that flood the gateway with frames. h2's limits close some of them, and none
+//! blocks a client on another connection.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::frames::{
 };
 use crate::rig::{Rig, text};
 
-/// Only reached by a neighbour that is blocked, which would wait for ever.
+/// Only a blocked client, which would wait for ever, reaches this timeout.
 const BLOCKED: Duration = Duration::from_secs(20);
 
 /// Sends 5,000 frames in one burst and then a last ping. Returns whether that ping went unanswered
@@ -24,13 +24,13 @@ async fn flood(rig: &Rig, next: impl FnMut(u32) -> Vec<u8>) -> bool {
     let mut bytes: Vec<u8> = (0..5_000).flat_map(next).collect();
     bytes.extend(frames::frame(PING, 0, 0, b"the last"));
     let writing = async move {
-        // It may be closed while this is being written.
+        // The gateway may close the connection during this write.
         let _ = writer.write_all(&bytes).await;
         let _ = writer.flush().await;
     };
     let reading = async move {
         while let Some(frame) = frames::next(&mut reader).await {
-            if frame.kind == PING && frame.content == b"the last" {
+            if frame.kind == PING && frame.payload == b"the last" {
                 return false;
             }
         }
@@ -111,12 +111,12 @@ async fn floods_are_bounded_and_neighbours_are_served() {
     assert_eq!(rig.counters.closed_for_hurry.load(Ordering::Relaxed), 3);
 }
 
-/// Unread answers that would fill the window of a connection upstream several times over.
+/// Enough unread responses to fill an upstream connection's window several times.
 const UNREAD: usize = 64;
 
-/// Answers that a client asks for and does not read hold back nobody but itself.
+/// Responses that a client does not read block only that client.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_reads_nothing_holds_up_nobody() {
+async fn a_client_that_reads_nothing_blocks_no_other_client() {
     // The unread lists use up the process's budget of wide windows.
     if !sluice_testkit::process::in_own_process() {
         return;
@@ -135,8 +135,8 @@ async fn a_client_that_reads_nothing_holds_up_nobody() {
     let rig = Rig::of([fake.url()]).await;
     rig.probed().await;
     let mut stalled = frames::connect(&rig).await;
-    // Its windows are those of the protocol's beginning, and stay so: a good hundred of these come
-    // through before it is read from no more.
+    // The client never widens its initial windows. Over a hundred of these requests arrive before
+    // the gateway stops reading from it.
     for number in 0..200 {
         let get = frames::block(&GET);
         let head = frames::frame(HEADERS, END_HEADERS | END_STREAM, 2 * number + 1, &get);
@@ -153,12 +153,12 @@ async fn a_client_that_reads_nothing_holds_up_nobody() {
     assert_eq!(read.map(|text| text.len()), Ok(2 << 20), "a large one, too");
 }
 
-/// Uploads that an endpoint does not read hold back nobody, while they wait and after they are gone.
+/// Uploads that an endpoint does not read block no other request, even after they are cancelled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn uploads_that_nobody_reads_hold_up_nobody() {
+async fn unread_uploads_block_no_other_request() {
     let deaf = |exchange: crate::fake::Exchange| async move {
         if exchange.request.method() == http::Method::POST {
-            // It keeps the stream and reads nothing of it.
+            // The endpoint keeps the stream open without reading it.
             let _kept = exchange;
             std::future::pending::<()>().await;
         } else {
@@ -182,7 +182,7 @@ async fn uploads_that_nobody_reads_hold_up_nobody() {
         crate::rig::until(|| fake.requests() == before + 20).await;
         let response = tokio::time::timeout(BLOCKED, client.get("/version")).await;
         assert_eq!(response.unwrap().status(), StatusCode::OK);
-        // All of them are given up, and the next round finds its windows as new.
+        // Cancelling the uploads must free their windows for the next round.
         uploads.shutdown().await;
     }
 }

@@ -1,4 +1,4 @@
-//! HTTP/2 as bytes, for clients that no library would let be.
+//! Raw HTTP/2 frames, for requests that no client library would send.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -18,16 +18,16 @@ pub(crate) const CONTINUATION: u8 = 9;
 pub(crate) const END_STREAM: u8 = 1;
 pub(crate) const END_HEADERS: u8 = 4;
 
-/// A frame as it travels.
-pub(crate) fn frame(kind: u8, flags: u8, stream: u32, content: &[u8]) -> Vec<u8> {
-    let [_, a, b, c] = u32::try_from(content.len()).unwrap().to_be_bytes();
+/// Encodes a frame.
+pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let [_, a, b, c] = u32::try_from(payload.len()).unwrap().to_be_bytes();
     let mut bytes = vec![a, b, c, kind, flags];
     bytes.extend(stream.to_be_bytes());
-    bytes.extend(content);
+    bytes.extend(payload);
     bytes
 }
 
-/// A field with its name and value spelt out and remembered by nobody.
+/// Encodes a header field as an HPACK literal without indexing or Huffman coding.
 pub(crate) fn field(name: &str, value: &str) -> Vec<u8> {
     let mut bytes = vec![0];
     for text in [name, value] {
@@ -44,7 +44,7 @@ pub(crate) fn block(fields: &[(&str, &str)]) -> Vec<u8> {
         .collect()
 }
 
-/// The head of a GET, as every client sends it.
+/// The pseudo-headers of an ordinary GET.
 pub(crate) const GET: [(&str, &str); 4] = [
     (":method", "GET"),
     (":scheme", "https"),
@@ -52,13 +52,13 @@ pub(crate) const GET: [(&str, &str); 4] = [
     (":path", "/api/v1/pods"),
 ];
 
-/// A frame as it came: kind and content.
-pub(crate) struct Came {
+/// A received frame.
+pub(crate) struct Frame {
     pub(crate) kind: u8,
-    pub(crate) content: Vec<u8>,
+    pub(crate) payload: Vec<u8>,
 }
 
-/// A connection that has said its preface and empty settings.
+/// Connects, and sends the preface and empty settings.
 pub(crate) async fn connect(rig: &Rig) -> TlsStream<TcpStream> {
     let mut stream = rig.tls(&[b"h2"]).await;
     let mut hello = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
@@ -67,15 +67,15 @@ pub(crate) async fn connect(rig: &Rig) -> TlsStream<TcpStream> {
     stream
 }
 
-/// The next frame; `None` when the connection has ended, however it did.
-pub(crate) async fn next<S: tokio::io::AsyncRead + Unpin>(stream: &mut S) -> Option<Came> {
-    let mut head = [0; 9];
-    stream.read_exact(&mut head).await.ok()?;
-    let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
-    let mut content = vec![0; usize::try_from(length).unwrap()];
-    stream.read_exact(&mut content).await.ok()?;
-    Some(Came {
-        kind: head[3],
-        content,
+/// The next frame, or `None` if the connection has closed or failed.
+pub(crate) async fn next<S: tokio::io::AsyncRead + Unpin>(stream: &mut S) -> Option<Frame> {
+    let mut header = [0; 9];
+    stream.read_exact(&mut header).await.ok()?;
+    let length = u32::from_be_bytes([0, header[0], header[1], header[2]]);
+    let mut payload = vec![0; usize::try_from(length).unwrap()];
+    stream.read_exact(&mut payload).await.ok()?;
+    Some(Frame {
+        kind: header[3],
+        payload,
     })
 }

@@ -1,4 +1,4 @@
-//! What reaches the upstream of a request's head, and what does not.
+//! Which request headers reach the upstream.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -50,14 +50,14 @@ fn token_file(dir: &tempfile::TempDir) -> PathBuf {
     path
 }
 
-/// The lines that differ from request to request or from run to run, taken out.
+/// Removes the headers that differ between requests or runs.
 fn format_headers(headers: &HeaderMap) -> Vec<String> {
     let mut lines = lines(headers);
     lines.retain(|l| !l.starts_with("via: ") && !l.starts_with("audit-id: "));
     lines
 }
 
-/// Everything a client may try, each of which must not survive.
+/// Headers that a client may forge, none of which may be forwarded.
 const ATTACKS: &[(&str, &str)] = &[
     ("impersonate-user", "root"),
     ("Impersonate-Group", "system:masters"),
@@ -148,9 +148,9 @@ async fn client_identity_headers_are_replaced_with_the_authenticated_user() {
     }
 }
 
-/// The names that a cluster's own front proxies use are no client's, in whatever mode.
+/// A client cannot send the header names of a cluster's front proxies, in any identity mode.
 #[tokio::test]
-async fn configured_names_die_in_every_mode_and_are_said_where_they_are_meant() {
+async fn configured_identity_headers_are_always_stripped_and_set_only_as_front_proxy() {
     let dir = tempfile::tempdir().unwrap();
     let (fake, heads) = recorder().await;
     let name = |text: &'static str| HeaderName::from_static(text);
@@ -172,7 +172,7 @@ async fn configured_names_die_in_every_mode_and_are_said_where_they_are_meant() 
         "sso-extra-",
         "x-remote-user",
     ];
-    // Near, and none of them.
+    // These names are only similar, so they are forwarded.
     let others = ["sso-users", "sso-use", "sso-extr", "x-old-user-agent"];
     let rows: [(IdentityMode, &[&str]); 3] = [
         (IdentityMode::Impersonate, &[]),
@@ -246,7 +246,7 @@ async fn pass_through_keeps_the_callers_token_and_needs_one() {
     assert!(heads.lock().is_empty());
 }
 
-/// Sends bytes as they are and returns the status line of the answer.
+/// Sends raw bytes and returns the status line of the response.
 async fn raw(rig: &Rig, request: &str) -> String {
     let mut stream = rig.tls(&[b"http/1.1"]).await;
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -259,7 +259,7 @@ async fn raw(rig: &Rig, request: &str) -> String {
 }
 
 #[tokio::test]
-async fn connection_header_cannot_take_the_gateways_lines_away() {
+async fn connection_header_cannot_remove_the_gateways_headers() {
     let (fake, heads) = recorder().await;
     let rig = Rig::of([fake.url()]).await;
     let request = "GET /api/v1/pods HTTP/1.1\r\nHost: localhost\r\n\
@@ -412,7 +412,7 @@ async fn redirect_to_another_host_is_not_passed_on() {
         ("https://evil.example/x", StatusCode::BAD_GATEWAY),
         ("/\\evil.example/x", StatusCode::BAD_GATEWAY),
     ];
-    // The apiserver's own answers, an aggregated server's, and no resource's.
+    // The paths are of a built-in resource, of an aggregated API, and of no resource.
     for path in ["/api/v1/pods", "/apis/example.com/v1/things", "/version"] {
         for (to, expected) in rows {
             let to = to.replace('\\', "%5C");
@@ -426,7 +426,7 @@ async fn redirect_to_another_host_is_not_passed_on() {
 }
 
 #[tokio::test]
-async fn an_upstream_that_does_not_know_the_gateway_is_503_and_not_401() {
+async fn a_rejected_gateway_credential_is_503_and_not_401() {
     let denying = script(|mut exchange| async move {
         let mut head = http::Response::builder().status(401);
         if exchange.request.uri().query().is_some() {
@@ -449,7 +449,7 @@ async fn an_upstream_that_does_not_know_the_gateway_is_503_and_not_401() {
             503,
         ),
         (IdentityMode::Impersonate, get(&format!("{pod}/log")), 503),
-        // What a webhook or a server behind the apiserver says is between it and the caller.
+        // A response from a webhook or a server behind the apiserver is passed to the caller.
         (
             IdentityMode::Impersonate,
             post("/api/v1/pods?hook", "{}"),

@@ -17,7 +17,7 @@ const WHILE: Duration = Duration::from_millis(1500);
 
 type Client = TlsStream<TcpStream>;
 
-/// One answer of `telling`, which ends with the number of certificates.
+/// Reads one response of the test handler, which ends with the number of certificates.
 async fn answer(client: &mut Client) -> String {
     let mut answer = Vec::new();
     while !answer.ends_with(b"\") 0") {
@@ -94,7 +94,7 @@ async fn a_response_before_a_large_body_reaches_the_client() {
 }
 
 #[tokio::test]
-async fn an_idle_connection_leaves_with_the_drain_and_with_its_client() {
+async fn an_idle_connection_closes_with_the_drain_and_with_its_client() {
     let served = serve(ListenerOptions::default()).await;
     let mut leaving = idle(&served).await;
     leaving.shutdown().await.unwrap();
@@ -129,9 +129,9 @@ async fn later_requests_are_checked_like_the_first() {
     assert!(said.starts_with(b"HTTP/1.1 400"), "{said:?}");
 }
 
-/// The time between two requests is not the time for a head.
+/// The longer idle timeout between two requests does not apply once the headers have begun.
 #[tokio::test]
-async fn later_heads_have_no_more_time_than_the_first() {
+async fn later_requests_have_the_same_header_timeout_as_the_first() {
     let served = serve(ListenerOptions {
         first_request_timeout: WHILE,
         http1_idle_timeout: Duration::from_secs(3600),
@@ -152,7 +152,7 @@ async fn later_heads_have_no_more_time_than_the_first() {
 }
 
 #[tokio::test]
-async fn a_head_that_has_begun_is_answered_in_a_drain() {
+async fn a_partly_received_request_is_served_during_a_drain() {
     let served = serve(ListenerOptions::default()).await;
     let mut client = idle(&served).await;
     let (begun, rest) = GET.split_at(9);
@@ -171,9 +171,9 @@ async fn a_head_that_has_begun_is_answered_in_a_drain() {
 
 const POST: &str = "POST / HTTP/1.1\r\nHost: x\r\n";
 
-/// Its handler reads no content, so that an answer shows when a request is served.
+/// The handler reads no body, so a response shows when the request was passed to it.
 #[tokio::test]
-async fn a_content_is_waited_for_beyond_the_time_for_a_head() {
+async fn a_body_may_take_longer_than_the_header_timeout() {
     let served = serve(ListenerOptions {
         first_request_timeout: WHILE,
         http1_idle_timeout: WHILE * 2,
@@ -200,7 +200,7 @@ async fn a_content_is_waited_for_beyond_the_time_for_a_head() {
 }
 
 #[tokio::test]
-async fn nobody_is_kept_waiting_who_may_wait_for_us() {
+async fn a_request_is_served_early_if_its_client_may_wait_for_the_response() {
     let served = serve(ListenerOptions::default()).await;
     for said in [
         format!("{POST}Content-Length: 2\r\nExpect: 100-continue\r\n\r\n"),

@@ -1,5 +1,5 @@
-//! Who comes in, over real connections: strangers' certificates, sessions that are resumed, and
-//! authorities that change while streams run, and streams that end with their caller's credential.
+//! Authentication over real connections: untrusted certificates, resumed sessions, authorities that
+//! change while streams run, and streams that close when their caller's credential expires.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
@@ -21,10 +21,10 @@ use crate::fake::{Fake, Options, Script, fine, script};
 use crate::pipeline::Whole;
 use crate::rig::{Authority, Client, get, text, until};
 
-/// Lets every token be bot's.
-struct Everybody;
+/// Accepts every token as the user `bot`.
+struct AcceptAll;
 
-impl Reviewer for Everybody {
+impl Reviewer for AcceptAll {
     fn post(&self, _path: &'static str, _review: Bytes) -> ReviewFuture<'_> {
         Box::pin(async {
             let user = json!({"username": "bot"});
@@ -41,9 +41,9 @@ fn authority(of: &Authority) -> Arc<ClientAuthority> {
     Arc::new(ClientAuthority::load(&path.into()).unwrap())
 }
 
-/// By certificates of one authority, and by token.
+/// Authenticates by the certificates of one authority, and by token.
 fn options(of: &Authority) -> AuthenticatorOptions {
-    let tokens = TokenReviews::new(Arc::new(Everybody), TokenReviewsOptions::default());
+    let tokens = TokenReviews::new(Arc::new(AcceptAll), TokenReviewsOptions::default());
     AuthenticatorOptions {
         authority: Some(authority(of)),
         tokens: Some(Arc::new(tokens)),
@@ -59,8 +59,8 @@ async fn front(script: Script, clients: &Authority) -> (Fake, Whole) {
     (fake, whole)
 }
 
-/// A client that trusts the gateway and shows a certificate of another authority's.
-fn showing(whole: &Whole, clients: &Authority) -> Arc<rustls::ClientConfig> {
+/// A client that trusts the gateway and presents a certificate issued by `clients`.
+fn presenting(whole: &Whole, clients: &Authority) -> Arc<rustls::ClientConfig> {
     let mut both = Authority::new();
     both.ca_pem.clone_from(&whole.rig.authority.ca_pem);
     both.client_der = clients.client_der.clone();
@@ -83,9 +83,9 @@ async fn status(client: &mut Client, bearer: Option<&'static str>) -> StatusCode
 #[tokio::test]
 async fn an_untrusted_certificate_is_401_and_a_token_beside_it_counts() {
     let clients = Authority::new();
-    let stranger = Authority::new();
+    let untrusted = Authority::new();
     let (_fake, whole) = front(fine(), &clients).await;
-    let stream = whole.rig.tls_by(showing(&whole, &stranger)).await;
+    let stream = whole.rig.tls_by(presenting(&whole, &untrusted)).await;
     let mut client = Client::over(stream).await;
     for _ in 0..2 {
         let refused = status(&mut client, None).await;
@@ -93,7 +93,7 @@ async fn an_untrusted_certificate_is_401_and_a_token_beside_it_counts() {
         let known = status(&mut client, Some("Bearer good")).await;
         assert_eq!(known, StatusCode::OK, "on the same connection");
     }
-    let stream = whole.rig.tls_by(showing(&whole, &clients)).await;
+    let stream = whole.rig.tls_by(presenting(&whole, &clients)).await;
     let mut client = Client::over(stream).await;
     assert_eq!(status(&mut client, None).await, StatusCode::OK);
 }
@@ -103,7 +103,7 @@ async fn a_resumed_session_is_verified_again_and_ends_with_its_authorities() {
     let old = Authority::new();
     let new = Authority::new();
     let (_fake, whole) = front(fine(), &old).await;
-    let jane = showing(&whole, &old);
+    let jane = presenting(&whole, &old);
     let ask = async || {
         let stream = whole.rig.tls_by(Arc::clone(&jane)).await;
         let kind = stream.get_ref().1.handshake_kind();
@@ -114,10 +114,10 @@ async fn a_resumed_session_is_verified_again_and_ends_with_its_authorities() {
     assert_eq!(ask().await, (Some(HandshakeKind::Full), StatusCode::OK));
     assert_eq!(ask().await, (resumed, StatusCode::OK));
     assert_eq!(whole.tls.current().max_early_data_size, 0, "no 0-RTT");
-    // The same spec again, as a reload of other things does: sessions stay.
+    // An unrelated reload applies the same spec again, which keeps the sessions.
     whole.tls.replace(&whole.rig.authority.tls_spec()).unwrap();
     assert_eq!(ask().await, (resumed, StatusCode::OK));
-    // The authority has changed and the listener has not heard of it yet.
+    // The authenticator has the new authority, but the listener does not yet.
     whole.admit(options(&new));
     assert_eq!(ask().await, (resumed, StatusCode::UNAUTHORIZED));
     let mut spec = whole.rig.authority.tls_spec();
@@ -154,7 +154,7 @@ async fn an_authority_changes_while_streams_run() {
         }
     });
     let (_fake, whole) = front(streaming, &old).await;
-    let stream = whole.rig.tls_by(showing(&whole, &old)).await;
+    let stream = whole.rig.tls_by(presenting(&whole, &old)).await;
     let mut jane = Client::over(stream).await;
     let watch = jane.get("/api/v1/pods?watch=true").await;
     assert_eq!(watch.status(), StatusCode::OK);
@@ -163,46 +163,46 @@ async fn an_authority_changes_while_streams_run() {
     assert_eq!(first.into_data().unwrap(), "{1}\n");
 
     whole.admit(options(&new));
-    // What runs goes on; the next request of the same connection is judged by the new authority.
+    // The watch continues, but the connection's next request is verified with the new authority.
     assert_eq!(status(&mut jane, None).await, StatusCode::UNAUTHORIZED);
     assert_eq!(status(&mut jane, Some("Bearer good")).await, StatusCode::OK);
     go_on.notify_one();
     let second = watch.frame().await.unwrap().unwrap();
     assert_eq!(second.into_data().unwrap(), "{2}\n");
-    let stream = whole.rig.tls_by(showing(&whole, &new)).await;
+    let stream = whole.rig.tls_by(presenting(&whole, &new)).await;
     let mut bob = Client::over(stream).await;
     assert_eq!(status(&mut bob, None).await, StatusCode::OK);
 }
 
-/// Of whom it may be said that nobody knows: [`GOOD`], [`OUT`] or [`BAD`].
+/// A token reviewer whose result the test sets to [`ACCEPTED`], [`OUTAGE`] or [`REJECTED`].
 #[derive(Default)]
 struct Changing {
-    says: AtomicU8,
-    asked: AtomicUsize,
+    result: AtomicU8,
+    reviews: AtomicUsize,
 }
 
-const GOOD: u8 = 0;
-const OUT: u8 = 1;
-const BAD: u8 = 2;
+const ACCEPTED: u8 = 0;
+const OUTAGE: u8 = 1;
+const REJECTED: u8 = 2;
 
-/// Shared with the test.
+/// A reviewer that is shared with the test.
 struct SharedReviewer(Arc<Changing>);
 
 impl Reviewer for SharedReviewer {
     fn post(&self, _path: &'static str, _review: Bytes) -> ReviewFuture<'_> {
         Box::pin(async {
-            self.0.asked.fetch_add(1, Ordering::Relaxed);
-            let says = self.0.says.load(Ordering::Relaxed);
-            if says == OUT {
+            self.0.reviews.fetch_add(1, Ordering::Relaxed);
+            let result = self.0.result.load(Ordering::Relaxed);
+            if result == OUTAGE {
                 return Err(ReviewerOutage("it is out".to_owned()));
             }
-            let status = json!({"authenticated": says == GOOD, "user": {"username": "bot"}});
+            let status = json!({"authenticated": result == ACCEPTED, "user": {"username": "bot"}});
             Ok(Bytes::from(json!({ "status": status }).to_string()))
         })
     }
 }
 
-/// An event at once, and one for each permit.
+/// Sends one event at once, and another for each permit.
 fn on_demand(go_on: &Arc<Semaphore>) -> Script {
     let go_on = Arc::clone(go_on);
     script(move |mut exchange| {
@@ -221,13 +221,13 @@ fn on_demand(go_on: &Arc<Semaphore>) -> Script {
     })
 }
 
-/// Of a stream: that it goes on, or ends whole.
+/// The next data of a watch, or `None` after a clean close.
 async fn next(watch: &mut hyper::body::Incoming) -> Option<Bytes> {
     loop {
         let frame = tokio::time::timeout(Duration::from_secs(20), watch.frame()).await;
         let frame = frame.expect("an event or the end")?;
         let data = frame.unwrap().into_data().unwrap();
-        // The end may come with a frame of its own, in which there is nothing.
+        // The end of the stream may arrive in an empty frame.
         if !data.is_empty() {
             return Some(data);
         }
@@ -253,15 +253,22 @@ async fn a_stream_ends_with_its_callers_token_and_not_with_an_outage() {
     let whole = Whole::reauthenticating(cluster, options).await;
     let (_bot, mut watch) = bots_watch(&whole).await;
 
-    until(|| reviewer.asked.load(Ordering::Relaxed) >= 4).await;
-    reviewer.says.store(OUT, Ordering::Relaxed);
-    let before = reviewer.asked.load(Ordering::Relaxed);
-    until(|| reviewer.asked.load(Ordering::Relaxed) > before).await;
+    until(|| reviewer.reviews.load(Ordering::Relaxed) >= 4).await;
+    reviewer.result.store(OUTAGE, Ordering::Relaxed);
+    let before = reviewer.reviews.load(Ordering::Relaxed);
+    until(|| reviewer.reviews.load(Ordering::Relaxed) > before).await;
     go_on.add_permits(1);
-    assert!(next(&mut watch).await.is_some(), "an outage is no verdict");
+    assert!(
+        next(&mut watch).await.is_some(),
+        "an outage does not close the watch"
+    );
 
-    reviewer.says.store(BAD, Ordering::Relaxed);
-    assert_eq!(next(&mut watch).await, None, "whole, between two events");
+    reviewer.result.store(REJECTED, Ordering::Relaxed);
+    assert_eq!(
+        next(&mut watch).await,
+        None,
+        "a clean close between two events"
+    );
 }
 
 #[tokio::test]
@@ -272,19 +279,23 @@ async fn a_stream_ends_with_the_authority_of_its_callers_certificate() {
     let fake = Fake::start(Options::default(), on_demand(&go_on)).await;
     let cluster = Cluster::spawn(ClusterSpec::new("test", [fake.url()])).unwrap();
     let whole = Whole::reauthenticating(cluster, options(&old)).await;
-    let stream = whole.rig.tls_by(showing(&whole, &old)).await;
+    let stream = whole.rig.tls_by(presenting(&whole, &old)).await;
     let mut jane = Client::over(stream).await;
     let mut watch = jane.get("/api/v1/pods?watch=true").await.into_body();
     assert!(next(&mut watch).await.is_some());
-    // Another snapshot that still trusts it changes nothing.
+    // A new snapshot that trusts the same authority changes nothing.
     whole.admit(options(&old));
     go_on.add_permits(1);
     assert!(next(&mut watch).await.is_some());
     whole.admit(options(&new));
-    assert_eq!(next(&mut watch).await, None, "whole, between two events");
+    assert_eq!(
+        next(&mut watch).await,
+        None,
+        "a clean close between two events"
+    );
 }
 
-/// A watch by token, behind its first event.
+/// Starts a watch with a token, and reads its first event.
 async fn bots_watch(whole: &Whole) -> (Client, hyper::body::Incoming) {
     let mut bot = whole.rig.http2().await;
     let mut request = get("/api/v1/pods?watch=true");
@@ -297,7 +308,7 @@ async fn bots_watch(whole: &Whole) -> (Client, hyper::body::Incoming) {
     (bot, watch)
 }
 
-/// Allows admins everything, and says of every token that it is one's until that is over.
+/// Allows admins everything. Every token belongs to an admin until `is_over` is set.
 #[derive(Default)]
 struct Admins {
     is_over: AtomicBool,

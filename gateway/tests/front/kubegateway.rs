@@ -32,7 +32,7 @@ listen: { address: 127.0.0.1:0, tls: { certFile: server.crt, keyFile: server.key
 rulesDir: rules
 ";
 
-/// A gateway's configuration in force, with the peer's objects in its rules folder.
+/// A gateway's active configuration, with KubeGateway's objects in its rules folder.
 struct InForce {
     dir: tempfile::TempDir,
     object: String,
@@ -88,8 +88,8 @@ impl InForce {
         }
     }
 
-    /// Puts another version into force, or says why not. The watch on the folder may have been
-    /// faster.
+    /// Applies another version, or returns the error. The watch on the folder may have applied it
+    /// first.
     async fn apply(&self, notes: &str, schemas: &str, policies: &str) -> Result<(), String> {
         let text = filled(&self.object, notes, schemas, policies);
         write_whole(&self.dir.path().join("rules/c1.yaml"), &text);
@@ -103,7 +103,7 @@ impl InForce {
         self.published.load().generation
     }
 
-    /// The rule that decides about a request, or the code it is refused with.
+    /// The rule that matches a request, or the status code with which it is rejected.
     fn decides(&self, request: (Method, &str), user: &UserInfo) -> Result<String, u16> {
         self.decides_at(request, user, clock::now())
     }
@@ -132,7 +132,7 @@ fn filled(object: &str, notes: &str, schemas: &str, policies: &str) -> String {
         .replace("POLICIES", policies)
 }
 
-/// As careful tools write: nobody ever reads half of it.
+/// Writes a file atomically, so that no reader sees a part of it.
 fn write_whole(path: &Path, text: &str) {
     let new = path.with_extension("new");
     fs::write(&new, text).unwrap();
@@ -219,7 +219,7 @@ async fn policies_with_the_same_schema_share_one_limit() {
     assert!(rules.decides_at(PODS, &alice, now).is_ok());
     assert!(rules.decides_at(DEPLOYMENTS, &bob, now).is_ok());
     assert_eq!(rules.decides_at(SERVICES, &alice, now), Err(429));
-    // Another size of it is no new bucket.
+    // Changing the size keeps the same bucket.
     let policies = "{ flowControlSchemaName: s, rules: [{ verbs: ['*'], apiGroups: [''], resources: ['*'] }] }";
     let schemas = "{ name: s, tokenBucket: { qps: 3, burst: 3 } }";
     rules.apply("", schemas, policies).await.unwrap();
@@ -275,7 +275,7 @@ async fn request_sees_one_consistent_version_during_reloads() {
         rules.apply("", schemas, policies).await.unwrap();
         let rule = rules.decides(PODS, &user("alice", &[]));
         assert_eq!(rule, Ok(decided[number % 2].to_owned()));
-        // A version that is faulty in one place is not applied in any.
+        // No part of a version with one error is applied.
         let why = rules.apply("", "", policies).await.unwrap_err();
         assert!(why.contains("is not a defined schema"), "{why}");
     }
@@ -311,7 +311,7 @@ async fn deny_all_requests_stops_however_the_feature_gate_is_removed() {
     }
 }
 
-/// Whoever is asked, the answer is yes.
+/// Allows every access review.
 struct Yes;
 
 impl Reviewer for Yes {

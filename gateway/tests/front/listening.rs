@@ -1,4 +1,4 @@
-//! The listener by itself: TLS, bounds, and what it says of a connection.
+//! The listener alone: TLS, limits, and the connection details that it passes to its handler.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -32,11 +32,11 @@ pub(crate) struct Served {
     pub(crate) drain: Drain,
 }
 
-/// Bytes of an answer that no socket's buffers hold.
+/// The size of a response that exceeds all socket buffers.
 pub(crate) const BIG: usize = 32 << 20;
 
-/// Says what the listener told it of the connection.
-fn telling() -> Handler {
+/// Responds with the details of the connection.
+fn describe_connection() -> Handler {
     BoxCloneSyncService::new(tower::service_fn(|request: Request<Body>| async move {
         if request.uri().path() == "/slow" {
             std::future::pending::<()>().await;
@@ -83,7 +83,7 @@ pub(crate) async fn serve(options: ListenerOptions) -> Served {
         authority,
         drain: Drain::new(),
     };
-    tokio::spawn(listener.serve(tls, telling(), served.drain.clone()));
+    tokio::spawn(listener.serve(tls, describe_connection(), served.drain.clone()));
     served
 }
 
@@ -140,7 +140,7 @@ async fn taken_port_is_an_error_that_names_it() {
 }
 
 #[tokio::test]
-async fn certificates_are_asked_for_recorded_and_not_required() {
+async fn client_certificates_are_requested_recorded_and_optional() {
     let served = serve(ListenerOptions::default()).await;
     let own = &served.authority;
     let bare = served
@@ -156,19 +156,20 @@ async fn certificates_are_asked_for_recorded_and_not_required() {
         shown.ends_with("127.0.0.1 Some(\"localhost\") 1"),
         "{shown}"
     );
-    // Another authority's certificate, shown to a server that is trusted.
+    // The client trusts the server, but presents a certificate of another authority.
     let stranger = Authority::new();
     let mut confused = Authority::new();
     confused.ca_pem = own.ca_pem.clone();
     confused.client_der = stranger.client_der.clone();
     confused.client_key = stranger.client_key.clone();
-    // It comes through, and is judged by whoever serves: beside it may be a token.
+    // The handshake succeeds and the handler verifies the certificate, since a token may accompany
+    // it.
     let recorded = served
         .ask(confused.client_config(true, &[b"http/1.1"]), GET)
         .await
         .unwrap();
     assert!(recorded.ends_with(" 1"), "{recorded}");
-    // A listener without a judge has it refused in the handshake.
+    // A listener that verifies certificates itself rejects it in the handshake.
     let mut strict = own.tls_spec();
     strict.client_certificates = ClientCertificates::OfAuthorities;
     served.tls.replace(&strict).unwrap();
@@ -208,7 +209,7 @@ async fn new_certificates_serve_the_next_handshake() {
 }
 
 #[tokio::test]
-async fn silence_is_not_waited_for() {
+async fn silent_clients_time_out() {
     let options = ListenerOptions {
         handshake_timeout: Duration::from_millis(100),
         first_request_timeout: Duration::from_millis(100),
@@ -231,7 +232,7 @@ async fn silence_is_not_waited_for() {
     }
 }
 
-/// What comes back on a connection that begins with `header` and goes on with TLS.
+/// Sends `header`, then a request over TLS, and returns the response.
 async fn proxied(served: &Served, header: &[u8]) -> std::io::Result<String> {
     let mut tcp = TcpStream::connect(served.address).await?;
     tcp.write_all(header).await?;
@@ -246,7 +247,7 @@ async fn proxied(served: &Served, header: &[u8]) -> std::io::Result<String> {
 }
 
 #[tokio::test]
-async fn a_named_balancer_says_whose_connection_it_is_and_nobody_else_may() {
+async fn proxy_headers_are_accepted_only_from_listed_balancers() {
     const V1: &[u8] = b"PROXY TCP4 192.0.2.7 10.0.0.1 8080 443\r\n";
     const LOCAL: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x20\x00\x00\x00";
     let named = |network: &str| ListenerOptions {
@@ -261,13 +262,13 @@ async fn a_named_balancer_says_whose_connection_it_is_and_nobody_else_may() {
     assert!(answer.contains("127.0.0.1 "), "{answer}");
     let refused = &balanced.counters.headers_refused;
     assert_eq!(refused.load(Ordering::Relaxed), 0);
-    // Without one, with half a one, and with one that is none.
+    // The header is missing, truncated or invalid.
     for header in [&b""[..], &V1[..20], b"PROXY TCP4 me you 1 2\r\n"] {
         let broken = proxied(&balanced, header).await;
         assert!(broken.is_err(), "{header:?}: {broken:?}");
     }
     until(|| refused.load(Ordering::Relaxed) == 3).await;
-    // Whoever says nothing at all is not waited for.
+    // A client that sends nothing times out.
     let mut silent = TcpStream::connect(balanced.address).await.unwrap();
     assert_eq!(silent.read(&mut [0; 1]).await.unwrap(), 0);
     until(|| refused.load(Ordering::Relaxed) == 4).await;
@@ -279,9 +280,9 @@ async fn a_named_balancer_says_whose_connection_it_is_and_nobody_else_may() {
     assert!(proxied(&open, b"").await.unwrap().contains("127.0.0.1 "));
 }
 
-/// The request may be on its way when the connection is told to leave.
+/// The first request may be in transit when the drain reaches the connection.
 #[tokio::test]
-async fn a_connection_without_a_request_yet_is_answered_while_draining() {
+async fn a_connections_first_request_is_served_during_a_drain() {
     let served = serve(ListenerOptions::default()).await;
     let config = served.authority.client_config(false, &[b"http/1.1"]);
     let tcp = TcpStream::connect(served.address).await.unwrap();
@@ -289,7 +290,7 @@ async fn a_connection_without_a_request_yet_is_answered_while_draining() {
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
     let mut stream = connector.connect(name, tcp).await.unwrap();
     until(|| served.drain.alive() == 1).await;
-    // The only connection: it is told to leave at once.
+    // This is the only connection, so the drain reaches it at once.
     served.drain.start(Duration::from_secs(20));
     until_refused(served.address).await;
     let request = "GET / HTTP/1.1\r\nHost: x\r\n\r\n";
@@ -301,7 +302,7 @@ async fn a_connection_without_a_request_yet_is_answered_while_draining() {
     assert_eq!(drained.cut, 0);
 }
 
-/// Waits until nothing listens any more, which is a while after the drain has begun.
+/// Waits until the listener has closed, which happens some time after the drain begins.
 async fn until_refused(address: std::net::SocketAddr) {
     let limit = tokio::time::Instant::now() + Duration::from_secs(20);
     while TcpStream::connect(address).await.is_ok() {
@@ -354,29 +355,29 @@ fn client_hello() -> Vec<u8> {
     hello
 }
 
-/// Before their hello, within it or after it.
+/// The other clients stall before, within or after their ClientHello.
 #[tokio::test]
-async fn silent_connections_keep_no_newcomer_out() {
-    const PLACES: usize = 4;
+async fn silent_connections_do_not_block_new_clients() {
+    const HANDSHAKES_MAX: usize = 4;
     let hello = client_hello();
-    for said in [&[][..], &hello[..20], &hello] {
+    for sent in [&[][..], &hello[..20], &hello] {
         let served = serve(ListenerOptions {
-            handshakes_max: PLACES,
+            handshakes_max: HANDSHAKES_MAX,
             handshake_timeout: Duration::from_secs(3600),
             ..ListenerOptions::default()
         })
         .await;
         let mut silent = Vec::new();
-        for _ in 0..PLACES {
+        for _ in 0..HANDSHAKES_MAX {
             let mut tcp = TcpStream::connect(served.address).await.unwrap();
-            tcp.write_all(said).await.unwrap();
+            tcp.write_all(sent).await.unwrap();
             silent.push(tcp);
         }
         let newcomer = tokio::time::timeout(Duration::from_secs(20), served.connect()).await;
-        assert!(newcomer.is_ok(), "after {} bytes", said.len());
+        assert!(newcomer.is_ok(), "after {} bytes", sent.len());
         // A slow client is dropped only within its hello.
         let is_shed = served.counters.handshakes_shed.load(Ordering::Relaxed) > 0;
-        assert!(!is_shed || said.len() == 20, "after {} bytes", said.len());
+        assert!(!is_shed || sent.len() == 20, "after {} bytes", sent.len());
     }
 }
 

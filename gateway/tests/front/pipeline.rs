@@ -1,5 +1,5 @@
-//! The whole pipeline between a real listener and an upstream: one account of each request,
-//! whatever becomes of it, and limits that are held as long as what they limit.
+//! The whole pipeline between a real listener and an upstream. Each request is audited once,
+//! whatever its outcome, and holds its permits until it ends.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -52,13 +52,13 @@ pub(crate) struct Whole {
 }
 
 impl Whole {
-    /// A gateway before `fake` that lets anonymous callers in, under one rule.
+    /// A gateway in front of `fake` with one rule, which may admit anonymous callers.
     async fn new(fake: &Fake, anonymous: bool, long_running: Option<u32>) -> Whole {
         let cluster = ClusterSpec::new("test", [fake.url()]);
         Whole::before(cluster, anonymous, rule(long_running)).await
     }
 
-    /// A gateway before a cluster, under one rule.
+    /// A gateway in front of a cluster, with one rule.
     async fn before(cluster: ClusterSpec, anonymous: bool, rule: RuleSpec) -> Whole {
         let options = AuthenticatorOptions {
             anonymous,
@@ -67,12 +67,12 @@ impl Whole {
         Whole::under(Cluster::spawn(cluster).unwrap(), options, rule).await
     }
 
-    /// A gateway before a cluster that lets in whom the options do.
+    /// A gateway in front of a cluster, which authenticates by `options`.
     pub(crate) async fn with(cluster: Arc<Cluster>, options: AuthenticatorOptions) -> Whole {
         Whole::under(cluster, options, rule(None)).await
     }
 
-    /// The same, where callers of streams are judged again all the time.
+    /// As [`Whole::with`], but it authenticates the callers of streams again every 20 ms.
     pub(crate) async fn reauthenticating(
         cluster: Arc<Cluster>,
         options: AuthenticatorOptions,
@@ -94,7 +94,7 @@ impl Whole {
         cluster: Arc<Cluster>,
         options: AuthenticatorOptions,
         rule: RuleSpec,
-        rejudge_every: Option<Duration>,
+        reauth_interval: Option<Duration>,
     ) -> Whole {
         let live = LiveState::new(clock::now(), 1);
         let spec = FlowSpec { rules: vec![rule] };
@@ -106,7 +106,7 @@ impl Whole {
         let telemetry = Telemetry::new().unwrap();
         let kept = recorder.clone();
         let metrics = telemetry.requests();
-        let gateway = match rejudge_every {
+        let gateway = match reauth_interval {
             None => Gateway::new(Arc::clone(&published), kept, metrics),
             Some(every) => {
                 Gateway::with_reauth_interval(Arc::clone(&published), kept, metrics, every)
@@ -142,7 +142,7 @@ impl Whole {
         }
     }
 
-    /// Lets in others from now on, as a reload does.
+    /// Replaces the authenticator, as a reload does.
     pub(crate) fn admit(&self, options: AuthenticatorOptions) {
         self.authenticate_by(Authenticator::new(options));
     }
@@ -154,7 +154,7 @@ impl Whole {
         self.published.store(Arc::new(snapshot));
     }
 
-    /// Waits for `count` accounts, and that there are no more.
+    /// Waits for `count` audit events, and asserts that there are no more.
     pub(crate) async fn events(&self, count: usize) -> Vec<Event> {
         until(|| {
             self.recorder.flush(Duration::from_secs(5));
@@ -180,7 +180,7 @@ impl Whole {
     }
 }
 
-/// A rule for all that bounds only what is long-running.
+/// A rule that matches all requests and limits only long-running ones.
 fn rule(long_running: Option<u32>) -> RuleSpec {
     RuleSpec {
         long_running: long_running.map(|max| InFlightSpec {
@@ -216,7 +216,7 @@ fn exec() -> Request<Full<Bytes>> {
 }
 
 #[tokio::test]
-async fn a_tunnel_keeps_its_place_under_a_limit_until_it_ends() {
+async fn a_tunnel_holds_its_permit_until_it_closes() {
     let upgrade = UpgradeAnswer {
         head: "HTTP/1.1 101 Switching\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n".into(),
         echoes: true,
@@ -251,7 +251,7 @@ async fn a_tunnel_keeps_its_place_under_a_limit_until_it_ends() {
 }
 
 #[tokio::test]
-async fn a_refused_head_is_answered_by_a_head_alone() {
+async fn a_rejected_head_request_gets_no_body() {
     let fake = Fake::start(Options::default(), fine()).await;
     let whole = Whole::new(&fake, false, None).await;
     let head = || {
@@ -289,7 +289,7 @@ async fn with_length(mut exchange: Exchange, release: Arc<tokio::sync::Notify>) 
 }
 
 #[tokio::test]
-async fn an_answer_of_known_length_is_whole_with_its_last_byte() {
+async fn a_response_of_known_length_is_complete_with_its_last_byte() {
     let release = Arc::new(tokio::sync::Notify::new());
     let held = Arc::clone(&release);
     let act = move |exchange| with_length(exchange, Arc::clone(&held));
@@ -310,7 +310,7 @@ async fn an_answer_of_known_length_is_whole_with_its_last_byte() {
 }
 
 #[tokio::test]
-async fn a_frame_that_only_ends_the_stream_is_passed_on_after_the_account() {
+async fn an_empty_last_frame_is_forwarded_after_the_audit_event() {
     let release = Arc::new(tokio::sync::Notify::new());
     let held = Arc::clone(&release);
     let act = move |exchange| with_length(exchange, Arc::clone(&held));
@@ -329,7 +329,7 @@ async fn a_frame_that_only_ends_the_stream_is_passed_on_after_the_account() {
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_at_any_time_is_accounted_for_once() {
+async fn a_request_is_audited_once_whenever_its_client_disconnects() {
     let fake = Fake::start(
         Options::default(),
         script(|mut exchange: Exchange| async move {
@@ -349,7 +349,7 @@ async fn a_client_that_leaves_at_any_time_is_accounted_for_once() {
     let whole = Whole::new(&fake, true, None).await;
     let mut client = whole.rig.http2().await;
     let in_flight = || whole.live.counts()[0].in_flight;
-    // Before the head ...
+    // The client disconnects before the response headers.
     let waiting = tokio::spawn({
         let mut client = client.clone();
         async move { client.send(get("/api/v1/nodes")).await.map(drop) }
@@ -357,7 +357,7 @@ async fn a_client_that_leaves_at_any_time_is_accounted_for_once() {
     until(|| fake.seen.requests.load(Ordering::SeqCst) == 1).await;
     waiting.abort();
     whole.events(1).await;
-    // ... and in the middle of the content.
+    // The client disconnects in the middle of the response body.
     let mut response = client.get("/api/v1/pods").await;
     response.frame().await.unwrap().unwrap();
     assert_eq!(in_flight(), 1);
@@ -370,7 +370,7 @@ async fn a_client_that_leaves_at_any_time_is_accounted_for_once() {
     whole.events(3).await;
 }
 
-/// A rule that is about lists sends those to its subset, and nothing else.
+/// A rule for lists sends only those to its subset.
 #[tokio::test]
 async fn a_rule_sends_its_requests_to_a_subset() {
     let fakes = [
@@ -414,7 +414,7 @@ async fn a_rule_sends_its_requests_to_a_subset() {
 }
 
 #[tokio::test]
-async fn a_content_that_trickles_reaches_no_apiserver_and_is_audited() {
+async fn a_slow_body_reaches_no_apiserver_and_is_audited() {
     let fake = Fake::start(Options::default(), fine()).await;
     let whole = Whole::new(&fake, true, None).await;
     let mut stream = whole.rig.tls(&[b"http/1.1"]).await;

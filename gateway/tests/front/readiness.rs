@@ -1,5 +1,5 @@
-//! Endpoints that answer and are of no use yet, or any more: who starts, who leaves, and who does not
-//! know the gateway.
+//! Endpoints that respond but cannot serve, because they are starting, shutting down or rejecting
+//! the gateway's credential.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -20,17 +20,17 @@ const PODS: &str = "/api/v1/namespaces/n/pods";
 /// Its creates are balanced, unlike those in a namespace.
 const NODES: &str = "/api/v1/nodes";
 
-/// What an endpoint is told to say.
-struct Says {
+/// The status codes that an endpoint returns.
+struct Statuses {
     probes: AtomicU16,
     others: AtomicU16,
-    /// Has an open watch say its one event.
+    /// Makes an open watch send its only event.
     event: Notify,
 }
 
-impl Says {
-    fn new(probes: u16, others: u16) -> Arc<Says> {
-        Arc::new(Says {
+impl Statuses {
+    fn new(probes: u16, others: u16) -> Arc<Statuses> {
+        Arc::new(Statuses {
             probes: probes.into(),
             others: others.into(),
             event: Notify::new(),
@@ -38,17 +38,17 @@ impl Says {
     }
 
     fn script(self: &Arc<Self>) -> Script {
-        let says = Arc::clone(self);
+        let statuses = Arc::clone(self);
         Arc::new(move |mut exchange| {
-            let says = Arc::clone(&says);
+            let statuses = Arc::clone(&statuses);
             Box::pin(async move {
                 let code = match exchange.request.uri().path() {
-                    "/readyz" => &says.probes,
-                    _ if exchange.request.uri().query().is_none() => &says.others,
+                    "/readyz" => &statuses.probes,
+                    _ if exchange.request.uri().query().is_none() => &statuses.others,
                     _ => {
                         let head = Response::new(());
                         let mut events = exchange.respond.send_response(head, false).unwrap();
-                        says.event.notified().await;
+                        statuses.event.notified().await;
                         return events.send_data("{}\n".into(), true).unwrap();
                     }
                 };
@@ -76,8 +76,8 @@ async fn review(rig: &Rig) -> Option<StatusCode> {
 
 #[tokio::test]
 async fn unready_endpoint_gets_no_new_requests() {
-    let says = Says::new(200, 200);
-    let drains = Fake::start(Options::default(), says.script()).await;
+    let statuses = Statuses::new(200, 200);
+    let drains = Fake::start(Options::default(), statuses.script()).await;
     let stays = Fake::start(Options::default(), fine()).await;
     let rig = before(&[&drains, &stays], Duration::from_millis(10)).await;
     let mut client = rig.http2().await;
@@ -87,13 +87,13 @@ async fn unready_endpoint_gets_no_new_requests() {
             break watch;
         }
     };
-    says.probes.store(500, Ordering::SeqCst);
+    statuses.probes.store(500, Ordering::SeqCst);
     until(|| rig.cluster.endpoints()[0].probe == ProbeState::Unready).await;
     for _ in 0..20 {
         assert_eq!(client.get(PODS).await.status(), StatusCode::OK);
     }
     assert_eq!(drains.requests(), 1);
-    says.event.notify_one();
+    statuses.event.notify_one();
     assert_eq!(text(watch).await, "{}\n", "what runs there runs on");
 }
 
@@ -167,7 +167,7 @@ async fn writes_leave_an_endpoint_that_fails_them_and_reads_stay() {
 
 #[tokio::test]
 async fn all_endpoints_share_requests_when_none_is_ready() {
-    let script = || Says::new(500, 200).script();
+    let script = || Statuses::new(500, 200).script();
     let first = Fake::start(Options::default(), script()).await;
     let second = Fake::start(Options::default(), script()).await;
     let rig = before(&[&first, &second], Duration::from_secs(1)).await;
@@ -180,28 +180,28 @@ async fn all_endpoints_share_requests_when_none_is_ready() {
 
 #[tokio::test]
 async fn endpoint_that_rejects_the_gateway_is_excluded_without_failing_reads() {
-    let says = Says::new(200, 401);
-    let stranger = Fake::start(Options::default(), says.script()).await;
-    let knows = Fake::start(Options::default(), fine()).await;
-    // Only a request that was turned away brings the next probe about.
-    let rig = before(&[&stranger, &knows], Duration::from_secs(3600)).await;
+    let statuses = Statuses::new(200, 401);
+    let rejecting = Fake::start(Options::default(), statuses.script()).await;
+    let accepting = Fake::start(Options::default(), fine()).await;
+    // With this interval, only a rejected request triggers the next probe.
+    let rig = before(&[&rejecting, &accepting], Duration::from_secs(3600)).await;
     for _ in 0..4 {
         assert_eq!(review(&rig).await, Some(StatusCode::OK));
     }
-    assert!(stranger.requests() > 0);
-    says.probes.store(401, Ordering::SeqCst);
+    assert!(rejecting.requests() > 0);
+    statuses.probes.store(401, Ordering::SeqCst);
     let mut client = rig.http2().await;
     for _ in 0..300 {
         assert_eq!(client.get(PODS).await.status(), StatusCode::OK);
     }
-    let left_out = &rig.cluster.endpoints()[0];
-    assert_eq!(left_out.probe, ProbeState::Refusing);
-    assert!(left_out.probe_fault.as_ref().unwrap().contains("401"));
+    let excluded = &rig.cluster.endpoints()[0];
+    assert_eq!(excluded.probe, ProbeState::Refusing);
+    assert!(excluded.probe_fault.as_ref().unwrap().contains("401"));
 }
 
 #[tokio::test]
-async fn when_all_say_401_to_probes_requests_go_on() {
-    let fake = Fake::start(Options::default(), Says::new(401, 200).script()).await;
+async fn requests_are_forwarded_when_all_probes_get_401() {
+    let fake = Fake::start(Options::default(), Statuses::new(401, 200).script()).await;
     let rig = before(&[&fake], Duration::from_secs(1)).await;
     assert_eq!(rig.cluster.endpoints()[0].probe, ProbeState::Refusing);
     assert!(rig.cluster.is_ready());
@@ -209,9 +209,9 @@ async fn when_all_say_401_to_probes_requests_go_on() {
 }
 
 #[tokio::test]
-async fn the_only_apiserver_forbids_nobody_while_it_starts() {
-    let says = Says::new(200, 403);
-    let fake = Fake::start(Options::default(), says.script()).await;
+async fn a_403_from_the_only_apiserver_becomes_503_while_it_starts() {
+    let statuses = Statuses::new(200, 403);
+    let fake = Fake::start(Options::default(), statuses.script()).await;
     let rig = before(&[&fake], Duration::from_millis(200)).await;
     let mut client = rig.http2().await;
     assert_eq!(client.get(PODS).await.status(), StatusCode::FORBIDDEN);
@@ -220,24 +220,24 @@ async fn the_only_apiserver_forbids_nobody_while_it_starts() {
         ..Options::default()
     };
     until(|| rig.cluster.endpoints()[0].probe == ProbeState::Unready).await;
-    says.probes.store(403, Ordering::SeqCst);
-    let _again = Fake::start(options, says.script()).await;
+    statuses.probes.store(403, Ordering::SeqCst);
+    let _again = Fake::start(options, statuses.script()).await;
     let early = client.send(post(PODS, "{}")).await.unwrap();
     assert_eq!(early.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert_eq!(early.headers()["retry-after"], "1");
     assert!(text(early).await.contains("is still starting"));
-    says.probes.store(200, Ordering::SeqCst);
+    statuses.probes.store(200, Ordering::SeqCst);
     until(|| rig.cluster.is_ready()).await;
     assert_eq!(client.get(PODS).await.status(), StatusCode::FORBIDDEN);
 }
 
 #[tokio::test]
 async fn replays_end_with_their_budget() {
-    let script = || Says::new(200, 503).script();
+    let script = || Statuses::new(200, 503).script();
     let first = Fake::start(Options::default(), script()).await;
     let second = Fake::start(Options::default(), script()).await;
     let mut spec = ClusterSpec::new("test", [first.url(), second.url()]);
-    // Nobody is left out, so that each read would be worth another.
+    // No endpoint is ejected, so every read qualifies for a retry.
     spec.ejection.consecutive_failures = NonZeroU32::MAX;
     spec.breaker.requests_min = NonZeroU32::MAX;
     let rig = Rig::with(spec, alice()).await;
@@ -249,7 +249,7 @@ async fn replays_end_with_their_budget() {
     let replays = first.requests() + second.requests() - 1_000;
     assert!(
         (590..=600).contains(&replays),
-        "the purse and a fifth: {replays}"
+        "a full budget, then a fifth of the requests: {replays}"
     );
     let refused = &rig.cluster.counters().retries_refused;
     assert_eq!(refused.load(Ordering::Relaxed), 1_000 - replays as u64);

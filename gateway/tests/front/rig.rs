@@ -144,7 +144,7 @@ impl Rig {
         self.tls_by(config).await
     }
 
-    /// A connection by a client's configuration; the same one may resume a session.
+    /// Connects with a client configuration. Reusing one may resume a session.
     pub(crate) async fn tls_by(&self, config: Arc<rustls::ClientConfig>) -> TlsStream<TcpStream> {
         let tcp = TcpStream::connect(self.address).await.unwrap();
         tcp.set_nodelay(true).unwrap();
@@ -177,11 +177,14 @@ impl Rig {
     }
 }
 
-/// Waits for a condition that has to come about.
+/// Waits until a condition holds.
 pub(crate) async fn until(mut condition: impl FnMut() -> bool) {
     let deadline = clock::now() + Duration::from_secs(20);
     while !condition() {
-        assert!(clock::now() < deadline, "it did not come about");
+        assert!(
+            clock::now() < deadline,
+            "the condition did not hold in time"
+        );
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

@@ -1,4 +1,4 @@
-//! TLS towards the upstream: it is verified, and shown what the gateway has to show.
+//! TLS to the upstream: the gateway verifies it, and presents its own credentials.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,8 +22,8 @@ use tower::util::BoxCloneSyncService;
 
 use crate::rig::{Authority, Rig, alice, get, text, until};
 
-/// An upstream that says how many certificates it was shown, and by which credentials.
-fn telling() -> Handler {
+/// An upstream that reports the number of client certificates, and whether it got a token.
+fn report_credentials() -> Handler {
     BoxCloneSyncService::new(tower::service_fn(|request: Request<Body>| async move {
         let connection = request.extensions().get::<Arc<Connection>>().unwrap();
         let bearer = request.headers().get("authorization").is_some();
@@ -42,7 +42,7 @@ struct Upstream {
 
 impl Upstream {
     async fn start() -> Upstream {
-        Upstream::serving(telling()).await
+        Upstream::serving(report_credentials()).await
     }
 
     async fn serving(handler: Handler) -> Upstream {
@@ -77,7 +77,7 @@ impl Upstream {
 }
 
 #[tokio::test]
-async fn certificate_is_shown_except_beside_a_callers_token() {
+async fn certificate_is_presented_except_with_a_callers_token() {
     let upstream = Upstream::start().await;
     let rows = [
         (IdentityMode::Impersonate, "certificates=1 bearer=false"),
@@ -92,13 +92,13 @@ async fn certificate_is_shown_except_beside_a_callers_token() {
             .insert("authorization", "Bearer own".parse().unwrap());
         let response = rig.http2().await.send(request).await.unwrap();
         assert_eq!(text(response).await, expected, "{mode:?}");
-        let (_, said) = rig
+        let (_, credentials) = rig
             .cluster
             .call("/own", Bytes::from_static(b"{}"), CallOptions::default())
             .await
             .unwrap();
         assert_eq!(
-            said, "certificates=1 bearer=false",
+            credentials, "certificates=1 bearer=false",
             "the gateway's own call, {mode:?}"
         );
     }
@@ -165,7 +165,7 @@ async fn rotated_certificate_is_used_for_the_next_request() {
     assert_eq!(client.get("/api/v1/pods").await.status(), StatusCode::OK);
 }
 
-/// An upstream that tells what it was shown, and whose answer to a watch goes on when it is let.
+/// An upstream that reports the credentials that it got. A watch continues after `go_on`.
 fn streaming(go_on: &Arc<Notify>) -> Handler {
     let go_on = Arc::clone(go_on);
     BoxCloneSyncService::new(tower::service_fn(move |request: Request<Body>| {
@@ -176,10 +176,10 @@ fn streaming(go_on: &Arc<Notify>) -> Handler {
             let leaf: u64 = leaf.map_or(0, |leaf| leaf.iter().map(|&b| u64::from(b)).sum());
             let bearer = request.headers().get("authorization");
             let bearer = bearer.map_or("none", |value| value.to_str().unwrap());
-            let told = format!("leaf={leaf} bearer={bearer}\n");
+            let credentials = format!("leaf={leaf} bearer={bearer}\n");
             let is_watch = request.uri().query().is_some();
             let frames = futures_util::stream::unfold(0, move |at| {
-                let told = told.clone();
+                let credentials = credentials.clone();
                 let go_on = Arc::clone(&go_on);
                 async move {
                     match at {
@@ -187,7 +187,7 @@ fn streaming(go_on: &Arc<Notify>) -> Handler {
                         1 if is_watch => go_on.notified().await,
                         _ => return None,
                     }
-                    Some((Ok(http_body::Frame::data(Bytes::from(told))), at + 1))
+                    Some((Ok(http_body::Frame::data(Bytes::from(credentials))), at + 1))
                 }
             });
             let body = http_body_util::StreamBody::new(frames);
@@ -199,7 +199,7 @@ fn streaming(go_on: &Arc<Notify>) -> Handler {
     }))
 }
 
-/// Certificate and key, then token: the next request has the new one, and what runs goes on.
+/// After a certificate or token is rotated, the next request uses it and open streams continue.
 #[tokio::test]
 async fn own_credentials_change_while_streams_run() {
     let go_on = Arc::new(Notify::new());
@@ -221,7 +221,7 @@ async fn own_credentials_change_while_streams_run() {
         let first = watch.frame().await.unwrap().unwrap().into_data().unwrap();
         assert_eq!(first, before);
 
-        // Half of a pair is no credential: the old one stays.
+        // A certificate without its key is invalid, so the old pair stays in use.
         write("client.pem", &next.client_pem).unwrap();
         let half = rig.cluster.refresh();
         assert_eq!(half.is_err(), before.contains("bearer=none"), "{half:?}");
@@ -240,7 +240,7 @@ async fn own_credentials_change_while_streams_run() {
 }
 
 #[tokio::test]
-async fn probes_go_by_the_credentials_that_requests_go_by() {
+async fn probes_use_the_same_tls_settings_as_requests() {
     let upstream = Upstream::start().await;
     let mut spec = upstream.spec(IdentityMode::Impersonate);
     let rig = Rig::with(spec.clone(), alice()).await;

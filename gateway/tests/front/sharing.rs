@@ -1,4 +1,4 @@
-//! Connections and endpoints are everybody's: what befalls one request does not befall the others.
+//! Clients share connections and endpoints, so one request's failure must not affect the others.
 //! `e2e/tests/faults/isolation.rs` has the requests that disturb a real apiserver.
 
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::rig::{Rig, post, text};
 
 const POD: &str = "/api/v1/namespaces/n/pods/p";
 
-/// On which connection each request came; a pod's answer has a head of 2 MB.
+/// Records the connection of each request. A pod's response has 2 MB of headers.
 async fn noting() -> (Fake, Arc<Mutex<Vec<usize>>>) {
     let connections = Arc::<Mutex<Vec<usize>>>::default();
     let noted = Arc::clone(&connections);
@@ -35,7 +35,7 @@ async fn noting() -> (Fake, Arc<Mutex<Vec<usize>>>) {
 }
 
 #[tokio::test]
-async fn a_pods_answer_breaks_no_connection_of_the_api() {
+async fn a_pods_response_breaks_no_connection_of_api_requests() {
     let (fake, connections) = noting().await;
     let rig = Rig::of([fake.url()]).await;
     let mut client = rig.http2().await;
@@ -47,9 +47,9 @@ async fn a_pods_answer_breaks_no_connection_of_the_api() {
     assert_eq!(rig.cluster.endpoints()[0].failed, 0);
 }
 
-/// An apiserver ends each connection on which it has served one.
+/// An apiserver closes each connection on which it has served an anonymous request.
 #[tokio::test]
-async fn the_anonymous_have_connections_of_their_own() {
+async fn anonymous_requests_use_separate_connections() {
     let (fake, connections) = noting().await;
     let mut spec = ClusterSpec::new("test", [fake.url()]);
     spec.identity = IdentityMode::FrontProxy;
@@ -76,7 +76,7 @@ async fn an_anonymous_request_outlasts_the_refusals_of_a_burst() {
     assert_eq!(rig.http2().await.get("/version").await.status(), 200);
 }
 
-/// Has not read its roles, and says this to probes.
+/// An apiserver that has not loaded its roles. Probes get `probe`, and other requests 403.
 fn starting(probe: StatusCode) -> Script {
     Arc::new(move |exchange| {
         let is_probe = exchange.request.uri().path() == "/readyz";
@@ -93,7 +93,7 @@ fn starting(probe: StatusCode) -> Script {
 }
 
 #[tokio::test]
-async fn what_the_only_ready_endpoint_refused_unseen_goes_there_again() {
+async fn a_refused_stream_is_retried_on_the_only_ready_endpoint() {
     let is_first = AtomicBool::new(true);
     let refusing_once = script(move |mut exchange| {
         if is_first.swap(false, Ordering::Relaxed) {
@@ -113,9 +113,9 @@ async fn what_the_only_ready_endpoint_refused_unseen_goes_there_again() {
     assert_eq!(answered.unwrap().status(), StatusCode::CREATED);
 }
 
-/// Clients ask again after a 503, and give up after a 403.
+/// Clients retry after a 503, but not after a 403.
 #[tokio::test]
-async fn an_ejected_endpoint_is_asked_before_one_that_starts() {
+async fn an_ejected_endpoint_is_preferred_to_a_starting_one() {
     for probe in [StatusCode::FORBIDDEN, StatusCode::INTERNAL_SERVER_ERROR] {
         let ill = script(|it| answer(it, StatusCode::SERVICE_UNAVAILABLE, "{}"));
         let ill = Fake::start(Options::default(), ill).await;

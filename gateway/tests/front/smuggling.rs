@@ -1,9 +1,10 @@
-//! Requests that two readers may see differently: each is refused or its connection is closed, and
-//! nothing of it reaches the upstream.
+//! Request smuggling. If two parsers could read a request differently, the gateway rejects it or
+//! closes its connection, and the upstream never receives it in full.
 //!
-//! HTTP/1.1 over raw sockets, with a second request behind the first that would be somebody else's
-//! if it were read; and HTTP/2 frame by frame, where what HTTP/1.1 cannot carry must not be written
-//! out by whoever speaks it behind.
+//! The HTTP/1.1 tests use raw sockets. A second request follows each ambiguous one, and a shared
+//! connection would attribute it to another client if it were parsed. The HTTP/2 tests send raw
+//! frames with headers that are invalid in HTTP/1.1. The gateway must not forward those, because a
+//! later hop may translate the request to HTTP/1.1.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,86 +15,102 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::ambiguous::{self, SECOND};
 use crate::fake::{Fake, Options, answer, content, fine, script};
-use crate::frames::{self, Came, DATA, END_HEADERS, END_STREAM, GET, GOAWAY, HEADERS, RST_STREAM};
+use crate::frames::{self, DATA, END_HEADERS, END_STREAM, Frame, GET, GOAWAY, HEADERS, RST_STREAM};
 use crate::rig::{Rig, until};
 
-/// All that a connection answers before it ends.
-async fn answers(rig: &Rig, bytes: &[u8]) -> String {
+/// Sends `bytes` on a new HTTP/1.1 connection, and returns all that arrives until it closes.
+async fn send_http1(rig: &Rig, bytes: &[u8]) -> String {
     let mut stream = rig.tls(&[b"http/1.1"]).await;
-    // It may be closed while this is still being written.
+    // The gateway may close the connection during this write.
     let _ = stream.write_all(bytes).await;
-    let mut answer = Vec::new();
-    let read = async { while let Ok(1..) = stream.read_buf(&mut answer).await {} };
+    let mut received = Vec::new();
+    let read = async { while let Ok(1..) = stream.read_buf(&mut received).await {} };
     let ended = tokio::time::timeout(Duration::from_secs(5), read).await;
-    let text = String::from_utf8_lossy(&answer).into_owned();
-    assert!(ended.is_ok(), "open after {bytes:?} and {text:?}");
+    let text = String::from_utf8_lossy(&received).into_owned();
+    assert!(
+        ended.is_ok(),
+        "still open after the request {bytes:?} and the response {text:?}"
+    );
     text
 }
 
 #[tokio::test]
-async fn what_http1_may_mean_twice_is_refused() {
+async fn ambiguous_http1_headers_are_rejected() {
     let fake = Fake::start(Options::default(), fine()).await;
     let rig = Rig::of([fake.url()]).await;
-    for first in ambiguous::heads() {
-        let text = answers(&rig, format!("{first}{SECOND}").as_bytes()).await;
-        let heads = text.matches("HTTP/1.1 ").count();
-        let is_refused = text.is_empty() || text.starts_with("HTTP/1.1 4");
-        assert!(is_refused && heads <= 1, "{first:?} became {text:?}");
-    }
-    assert_eq!(fake.requests(), 0);
-}
-
-#[tokio::test]
-async fn no_stray_byte_hides_a_length() {
-    let fake = Fake::start(Options::default(), fine()).await;
-    let rig = Rig::of([fake.url()]).await;
-    for first in ambiguous::strays() {
-        let text = answers(&rig, format!("{first}{SECOND}").as_bytes()).await;
-        let heads = text.matches("HTTP/1.1 ").count();
+    for first in ambiguous::headers() {
+        let text = send_http1(&rig, format!("{first}{SECOND}").as_bytes()).await;
+        let responses = text.matches("HTTP/1.1 ").count();
+        let is_rejected = text.is_empty() || text.starts_with("HTTP/1.1 4");
         assert!(
-            text.starts_with("HTTP/1.1 400") && heads == 1,
-            "{first:?} became {text:?}"
+            is_rejected && responses <= 1,
+            "{first:?} got the response {text:?}"
         );
     }
     assert_eq!(fake.requests(), 0);
 }
 
-/// An upstream that reads what it is sent, and how many requests began and were whole.
-async fn reader() -> (Fake, Arc<Mutex<(usize, usize)>>) {
-    let whole = Arc::new(Mutex::new((0, 0)));
-    let seen = Arc::clone(&whole);
+#[tokio::test]
+async fn stray_bytes_in_framing_headers_get_400() {
+    let fake = Fake::start(Options::default(), fine()).await;
+    let rig = Rig::of([fake.url()]).await;
+    for first in ambiguous::stray_bytes() {
+        let text = send_http1(&rig, format!("{first}{SECOND}").as_bytes()).await;
+        let responses = text.matches("HTTP/1.1 ").count();
+        assert!(
+            text.starts_with("HTTP/1.1 400") && responses == 1,
+            "{first:?} got the response {text:?}"
+        );
+    }
+    assert_eq!(fake.requests(), 0);
+}
+
+/// Counts of the request bodies that an upstream has read.
+#[derive(Default)]
+struct Bodies {
+    /// Those that have ended, cleanly or not.
+    ended: usize,
+    /// Those that have ended cleanly.
+    complete: usize,
+}
+
+/// Starts an upstream that reads each request body, and counts how they end.
+async fn body_reading_upstream() -> (Fake, Arc<Mutex<Bodies>>) {
+    let bodies = Arc::new(Mutex::new(Bodies::default()));
+    let seen = Arc::clone(&bodies);
     let act = move |mut exchange: crate::fake::Exchange| {
         let seen = Arc::clone(&seen);
         async move {
             content(&mut exchange.request).await;
-            let is_whole = exchange.request.body().is_end_stream();
+            let is_complete = exchange.request.body().is_end_stream();
             {
                 let mut seen = seen.lock();
-                *seen = (seen.0 + 1, seen.1 + usize::from(is_whole));
+                seen.ended += 1;
+                seen.complete += usize::from(is_complete);
             }
             answer(exchange, StatusCode::OK, "{}").await;
         }
     };
-    (Fake::start(Options::default(), script(act)).await, whole)
+    (Fake::start(Options::default(), script(act)).await, bodies)
 }
 
-/// Their heads were fine and may be under way; whoever serves them never sees them end.
+/// The headers are valid and may already be forwarded, but the upstream must not see the body end.
 #[tokio::test]
-async fn chunks_that_may_end_in_two_places_are_never_whole() {
-    let (fake, whole) = reader().await;
+async fn ambiguous_chunked_bodies_never_arrive_complete() {
+    let (fake, bodies) = body_reading_upstream().await;
     let rig = Rig::of([fake.url()]).await;
     for first in ambiguous::chunks() {
-        let text = answers(&rig, format!("{first}{SECOND}").as_bytes()).await;
-        let heads = text.matches("HTTP/1.1 ").count();
-        let is_refused = !text.starts_with("HTTP/1.1 2") && heads <= 1;
-        assert!(is_refused, "{first:?} became {text:?}");
+        let text = send_http1(&rig, format!("{first}{SECOND}").as_bytes()).await;
+        let responses = text.matches("HTTP/1.1 ").count();
+        let is_rejected = !text.starts_with("HTTP/1.1 2") && responses <= 1;
+        assert!(is_rejected, "{first:?} got the response {text:?}");
     }
-    until(|| whole.lock().0 == fake.requests()).await;
-    assert_eq!(whole.lock().1, 0);
+    until(|| bodies.lock().ended == fake.requests()).await;
+    assert_eq!(bodies.lock().complete, 0);
 }
 
 #[tokio::test]
-async fn a_target_with_another_host_is_refused_and_the_same_is_not() {
+async fn an_absolute_target_must_match_the_host_header() {
     let fake = Fake::start(Options::default(), fine()).await;
     let rig = Rig::of([fake.url()]).await;
     let close = "Connection: close\r\n\r\n";
@@ -105,21 +122,22 @@ async fn a_target_with_another_host_is_refused_and_the_same_is_not() {
         ("/api/v1/pods", "Host: a\r\n", "200"),
     ] {
         let request = format!("GET {target} HTTP/1.1\r\n{host}{close}");
-        let text = answers(&rig, request.as_bytes()).await;
+        let text = send_http1(&rig, request.as_bytes()).await;
         let status = format!("HTTP/1.1 {expected}");
         assert!(text.starts_with(&status), "{target} {host}: {text:?}");
     }
     assert_eq!(fake.requests(), 2);
 }
 
-/// What becomes of a stream: `ok`, another status' first byte, or a word for its end.
-async fn verdict(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> String {
+/// How the gateway handles a stream: `ok`, `400`, another status, or how it ends the stream.
+async fn read_outcome(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> String {
     let reading = async {
         loop {
-            let Some(Came { kind, content, .. }) = frames::next(stream).await else {
+            let Some(Frame { kind, payload }) = frames::next(stream).await else {
                 return "closed".to_owned();
             };
-            match (kind, content.first()) {
+            // HPACK encodes `:status: 200` as 0x88, and `:status: 400` as 0x8c.
+            match (kind, payload.first()) {
                 (HEADERS, Some(0x88)) => return "ok".to_owned(),
                 (HEADERS, Some(0x8c)) => return "400".to_owned(),
                 (HEADERS, first) => return format!("status {first:?}"),
@@ -130,159 +148,179 @@ async fn verdict(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> String {
         }
     };
     let in_time = tokio::time::timeout(Duration::from_secs(5), reading).await;
-    in_time.unwrap_or_else(|_| "nothing".to_owned())
+    in_time.unwrap_or_else(|_| "timeout".to_owned())
 }
 
-/// The head of a GET with one field replaced, and others after it.
-fn get_but(swap: Option<(&str, &str)>, more: &[(&str, &str)]) -> Vec<u8> {
-    let fields = GET.map(|(name, value)| match swap {
-        Some((swapped, new)) if swapped == name => (name, new.to_owned()),
+/// As the value of a replaced pseudo-header, this leaves it out.
+const OMIT: &str = "-";
+
+/// The header block of a GET, with one pseudo-header replaced and `extra` appended. The value
+/// [`OMIT`] removes the pseudo-header.
+fn modified_get(replace: Option<(&str, &str)>, extra: &[(&str, &str)]) -> Vec<u8> {
+    let fields = GET.map(|(name, value)| match replace {
+        Some((replaced, new)) if replaced == name => (name, new.to_owned()),
         _ => (name, value.to_owned()),
     });
-    let kept = fields.iter().filter(|(_, value)| value != "-");
+    let kept = fields.iter().filter(|(_, value)| value != OMIT);
     let mut bytes: Vec<u8> = kept.flat_map(|(name, v)| frames::field(name, v)).collect();
-    bytes.extend(frames::block(more));
+    bytes.extend(frames::block(extra));
     bytes
 }
 
 #[tokio::test]
-async fn what_http1_cannot_carry_does_not_come_out_of_http2() {
+async fn malformed_http2_headers_are_rejected() {
     let fake = Fake::start(Options::default(), fine()).await;
     let rig = Rig::of([fake.url()]).await;
     let reordered = frames::block(&[("a", "b"), (":method", "GET"), (":path", "/api/v1/pods")]);
     for (name, block) in [
-        ("no method", get_but(Some((":method", "-")), &[])),
-        ("no path", get_but(Some((":path", "-")), &[])),
-        ("no scheme", get_but(Some((":scheme", "-")), &[])),
-        ("empty path", get_but(Some((":path", "")), &[])),
+        ("no method", modified_get(Some((":method", OMIT)), &[])),
+        ("no path", modified_get(Some((":path", OMIT)), &[])),
+        ("no scheme", modified_get(Some((":scheme", OMIT)), &[])),
+        ("empty path", modified_get(Some((":path", "")), &[])),
         (
             "path without slash",
-            get_but(Some((":path", "api/v1/pods")), &[]),
+            modified_get(Some((":path", "api/v1/pods")), &[]),
         ),
         (
             "path with a space",
-            get_but(Some((":path", "/api/v1/pods HTTP/1.1")), &[]),
+            modified_get(Some((":path", "/api/v1/pods HTTP/1.1")), &[]),
         ),
         (
             "path with CRLF",
-            get_but(Some((":path", "/a\r\nA: b")), &[]),
+            modified_get(Some((":path", "/a\r\nA: b")), &[]),
         ),
         (
-            "path of another host",
-            get_but(Some((":path", "http://evil/a")), &[]),
+            "an absolute URI as the path",
+            modified_get(Some((":path", "http://evil/a")), &[]),
         ),
         (
             "method with a space",
-            get_but(Some((":method", "GET /x HTTP/1.1\r\nA:")), &[]),
+            modified_get(Some((":method", "GET /x HTTP/1.1\r\nA:")), &[]),
         ),
-        ("two paths", get_but(None, &[(":path", "/b")])),
-        ("two methods", get_but(None, &[(":method", "POST")])),
-        ("an unknown pseudo field", get_but(None, &[(":evil", "b")])),
+        ("two paths", modified_get(None, &[(":path", "/b")])),
+        ("two methods", modified_get(None, &[(":method", "POST")])),
         (
-            "a response's pseudo field",
-            get_but(None, &[(":status", "200")]),
+            "an unknown pseudo-header",
+            modified_get(None, &[(":evil", "b")]),
         ),
-        ("pseudo fields behind others", reordered),
-        ("upper case", get_but(None, &[("A", "b")])),
-        ("connection", get_but(None, &[("connection", "keep-alive")])),
-        ("keep-alive", get_but(None, &[("keep-alive", "1")])),
+        (
+            "a response's pseudo-header",
+            modified_get(None, &[(":status", "200")]),
+        ),
+        ("pseudo-headers after a regular header", reordered),
+        ("an upper-case name", modified_get(None, &[("A", "b")])),
+        (
+            "connection",
+            modified_get(None, &[("connection", "keep-alive")]),
+        ),
+        ("keep-alive", modified_get(None, &[("keep-alive", "1")])),
         (
             "proxy-connection",
-            get_but(None, &[("proxy-connection", "close")]),
+            modified_get(None, &[("proxy-connection", "close")]),
         ),
         (
             "transfer-encoding",
-            get_but(None, &[("transfer-encoding", "chunked")]),
+            modified_get(None, &[("transfer-encoding", "chunked")]),
         ),
-        ("upgrade", get_but(None, &[("upgrade", "websocket")])),
-        ("te", get_but(None, &[("te", "gzip")])),
-        ("CRLF in a value", get_but(None, &[("a", "b\r\nc: d")])),
-        ("LF in a value", get_but(None, &[("a", "b\nc: d")])),
-        ("NUL in a value", get_but(None, &[("a", "b\0")])),
-        ("CRLF in a name", get_but(None, &[("a: b\r\nc", "d")])),
-        ("a colon in a name", get_but(None, &[("a:b", "c")])),
-        ("a space in a name", get_but(None, &[("a b", "c")])),
-        ("an empty name", get_but(None, &[("", "c")])),
-        ("another host", get_but(None, &[("host", "evil")])),
+        ("upgrade", modified_get(None, &[("upgrade", "websocket")])),
+        ("te", modified_get(None, &[("te", "gzip")])),
+        ("CRLF in a value", modified_get(None, &[("a", "b\r\nc: d")])),
+        ("LF in a value", modified_get(None, &[("a", "b\nc: d")])),
+        ("NUL in a value", modified_get(None, &[("a", "b\0")])),
+        ("CRLF in a name", modified_get(None, &[("a: b\r\nc", "d")])),
+        ("a colon in a name", modified_get(None, &[("a:b", "c")])),
+        ("a space in a name", modified_get(None, &[("a b", "c")])),
+        ("an empty name", modified_get(None, &[("", "c")])),
+        (
+            "a host that differs from the authority",
+            modified_get(None, &[("host", "evil")]),
+        ),
         (
             "two hosts",
-            get_but(None, &[("host", "localhost"), ("host", "localhost")]),
+            modified_get(None, &[("host", "localhost"), ("host", "localhost")]),
         ),
         (
             "a user in the authority",
-            get_but(Some((":authority", "u@localhost")), &[]),
+            modified_get(Some((":authority", "u@localhost")), &[]),
         ),
         (
-            "a length and no content",
-            get_but(None, &[("content-length", "5")]),
+            "content-length without a body",
+            modified_get(None, &[("content-length", "5")]),
         ),
         (
-            "a length that is none",
-            get_but(None, &[("content-length", "+0")]),
+            "an invalid content-length",
+            modified_get(None, &[("content-length", "+0")]),
         ),
         (
-            "two lengths",
-            get_but(None, &[("content-length", "0"), ("content-length", "5")]),
+            "two content-lengths",
+            modified_get(None, &[("content-length", "0"), ("content-length", "5")]),
         ),
     ] {
         let mut stream = frames::connect(&rig).await;
-        let head = frames::frame(HEADERS, END_HEADERS | END_STREAM, 1, &block);
-        stream.write_all(&head).await.unwrap();
-        let verdict = verdict(&mut stream).await;
-        let is_refused = ["400", "reset", "goaway", "closed"].contains(&verdict.as_str());
-        assert!(is_refused, "{name}: {verdict}");
+        let frame = frames::frame(HEADERS, END_HEADERS | END_STREAM, 1, &block);
+        stream.write_all(&frame).await.unwrap();
+        let outcome = read_outcome(&mut stream).await;
+        let is_rejected = ["400", "reset", "goaway", "closed"].contains(&outcome.as_str());
+        assert!(is_rejected, "{name}: {outcome}");
     }
     assert_eq!(fake.requests(), 0);
 }
 
 #[tokio::test]
-async fn what_http2_says_in_its_own_way_passes_as_one_request() {
-    let heads = Arc::new(Mutex::new(Vec::new()));
-    let seen = Arc::clone(&heads);
+async fn unusual_http2_headers_are_forwarded_as_one_request() {
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&requests);
     let fake = Fake::start(
         Options::default(),
         script(move |exchange| {
-            let head = exchange.request.headers().clone();
-            seen.lock().push((exchange.request.uri().clone(), head));
+            let headers = exchange.request.headers().clone();
+            seen.lock().push((exchange.request.uri().clone(), headers));
             answer(exchange, StatusCode::OK, "{}")
         }),
     )
     .await;
     let rig = Rig::of([fake.url()]).await;
     for block in [
-        get_but(None, &[("te", "trailers")]),
-        get_but(None, &[("cookie", "a=1"), ("cookie", "b=2")]),
-        get_but(None, &[("host", "localhost")]),
-        get_but(Some((":path", "/api/v1/pods#f")), &[]),
+        modified_get(None, &[("te", "trailers")]),
+        modified_get(None, &[("cookie", "a=1"), ("cookie", "b=2")]),
+        modified_get(None, &[("host", "localhost")]),
+        modified_get(Some((":path", "/api/v1/pods#f")), &[]),
     ] {
         let mut stream = frames::connect(&rig).await;
-        let head = frames::frame(HEADERS, END_HEADERS | END_STREAM, 1, &block);
-        stream.write_all(&head).await.unwrap();
-        assert_eq!(verdict(&mut stream).await, "ok");
+        let frame = frames::frame(HEADERS, END_HEADERS | END_STREAM, 1, &block);
+        stream.write_all(&frame).await.unwrap();
+        assert_eq!(read_outcome(&mut stream).await, "ok");
     }
-    let heads = heads.lock();
-    assert_eq!(heads.len(), 4);
-    let is_plain = |uri: &http::Uri| uri.path_and_query().unwrap() == "/api/v1/pods";
-    assert!(heads.iter().all(|(uri, _)| is_plain(uri)), "{heads:?}");
-    assert_eq!(heads[1].1.get_all("cookie").iter().count(), 2);
+    let requests = requests.lock();
+    assert_eq!(requests.len(), 4);
+    let has_expected_path = |uri: &http::Uri| uri.path_and_query().unwrap() == "/api/v1/pods";
+    assert!(
+        requests.iter().all(|(uri, _)| has_expected_path(uri)),
+        "{requests:?}"
+    );
+    let (_, with_cookies) = &requests[1];
+    assert_eq!(with_cookies.get_all("cookie").iter().count(), 2);
 }
 
-/// Its head was fine when it was passed on; whoever serves it never sees it end.
+/// The headers are valid and may already be forwarded, but the upstream must not see the body end.
 #[tokio::test]
-async fn content_of_another_length_than_it_says_is_never_whole() {
-    let (fake, whole) = reader().await;
+async fn a_body_that_contradicts_content_length_never_arrives_complete() {
+    let (fake, bodies) = body_reading_upstream().await;
     let rig = Rig::of([fake.url()]).await;
     for (length, sent) in [("5", "four"), ("3", "four"), ("0", "four")] {
         let mut stream = frames::connect(&rig).await;
-        let block = get_but(Some((":method", "POST")), &[("content-length", length)]);
+        let block = modified_get(Some((":method", "POST")), &[("content-length", length)]);
         let mut bytes = frames::frame(HEADERS, END_HEADERS, 1, &block);
         bytes.extend(frames::frame(DATA, END_STREAM, 1, sent.as_bytes()));
         stream.write_all(&bytes).await.unwrap();
-        let verdict = verdict(&mut stream).await;
-        let is_refused = ["400", "reset", "goaway", "closed"].contains(&verdict.as_str());
-        assert!(is_refused, "{length} {sent}: {verdict}");
+        let outcome = read_outcome(&mut stream).await;
+        let is_rejected = ["400", "reset", "goaway", "closed"].contains(&outcome.as_str());
+        assert!(
+            is_rejected,
+            "content-length {length}, body {sent:?}:  {outcome}"
+        );
     }
-    let begun = fake.requests();
-    until(|| whole.lock().0 == begun).await;
-    assert_eq!(whole.lock().1, 0);
+    let forwarded = fake.requests();
+    until(|| bodies.lock().ended == forwarded).await;
+    assert_eq!(bodies.lock().complete, 0);
 }

@@ -63,7 +63,7 @@ impl Write for Logged {
 
 const CANARY: &str = "canary-7f3a9c";
 
-/// Accepts one token, refuses another, and fails at a third, saying what it was asked.
+/// Accepts tokens that end in `good`, and quotes every token in the error field of its review.
 struct Telling;
 
 impl Reviewer for Telling {
@@ -121,7 +121,7 @@ async fn tokens_are_in_no_output() {
             encode(&token)
         );
         let subprotocol = HeaderValue::from_str(&subprotocol).unwrap();
-        // A subprotocol counts where a WebSocket is asked for, and is no less a secret elsewhere.
+        // A token in a subprotocol is used only for WebSockets, but is a secret in any request.
         let nobody = StatusCode::UNAUTHORIZED;
         for (name, value, expected) in [
             ("authorization", bearer, expected),

@@ -1,4 +1,4 @@
-//! Upgrades: joined only when both sides mean the same, and otherwise plain answers.
+//! Upgrades become tunnels only if both sides agree on the protocol. Other responses are relayed.
 
 use std::time::Duration;
 
@@ -115,7 +115,7 @@ async fn spdy_and_websocket_tunnels_carry_data_both_ways() {
     }
 }
 
-/// Nothing a client sends before the upstream has agreed may reach it, whatever it answers.
+/// No data that a client sends before a successful upgrade may reach the upstream.
 #[tokio::test]
 async fn refused_upgrade_is_an_ordinary_answer() {
     let rows = [
@@ -154,7 +154,7 @@ async fn refused_upgrade_is_an_ordinary_answer() {
         );
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut answer = Vec::new();
-        // Where the server closes without a close notice, what came before still counts.
+        // If the server closes without a TLS close_notify, the data before that still counts.
         while let Ok(1..) = stream.read_buf(&mut answer).await {}
         let answer = String::from_utf8(answer).unwrap();
         let status = format!("HTTP/1.1 {}", expected.as_u16());
@@ -200,8 +200,8 @@ async fn upgrades_to_http_or_with_a_body_are_not_forwarded() {
     );
 }
 
-/// What ends is said to the client between two frames: to SPDY by GOAWAY, to a WebSocket by a close
-/// frame, and where there is an error channel by a status.
+/// The client learns of the close between two frames: by GOAWAY in SPDY, by a close frame in
+/// WebSocket, and by a Status if there is an error channel.
 #[tokio::test]
 async fn tunnels_end_with_the_drain_and_say_why() {
     let ping: &[u8] = &[0x80, 3, 0, 6, 0, 0, 0, 4, 0, 0, 0, 1];
@@ -248,9 +248,9 @@ async fn tunnels_end_with_the_drain_and_say_why() {
     }
 }
 
-/// A tunnel in the middle of a frame ends, too; nothing can be said there.
+/// A tunnel also closes in the middle of a frame, where no reason can be sent.
 #[tokio::test]
-async fn torn_tunnel_ends_with_the_drain() {
+async fn drain_closes_a_tunnel_in_the_middle_of_a_frame() {
     let (_fake, rig, mut tunnel) = echoing("SPDY/3.1", None).await;
     tunnel.write_all(b"a").await.unwrap();
     assert_eq!(tunnel.read_u8().await.unwrap(), b'a');
@@ -264,7 +264,7 @@ async fn torn_tunnel_ends_with_the_drain() {
 }
 
 #[tokio::test]
-async fn tunnels_beyond_their_number_are_refused() {
+async fn tunnels_beyond_the_limit_get_429() {
     let head = "HTTP/1.1 101 Switching\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n";
     let fake = upstream(head, true).await;
     let mut spec = ClusterSpec::new("test", [fake.url()]);
@@ -287,7 +287,7 @@ async fn tunnels_beyond_their_number_are_refused() {
 }
 
 #[tokio::test]
-async fn unreachable_endpoint_is_passed_over() {
+async fn unreachable_endpoint_is_skipped() {
     let head = "HTTP/1.1 101 Switching\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
     let fake = upstream(head, true).await;
     // Bound without listening: it refuses connections, and no other test can take its port.
@@ -369,7 +369,7 @@ async fn data_keeps_a_tunnel_open_and_pings_do_not() {
 #[tokio::test]
 async fn a_client_that_reads_nothing_does_not_keep_its_tunnel() {
     let (_fake, rig, mut tunnel) = echoing("SPDY/3.1", None).await;
-    // Until its own echo has filled every buffer on the way.
+    // The client writes until its own echo has filled every buffer.
     let bytes = vec![1; 1 << 16];
     let stuck = Duration::from_millis(500);
     while let Ok(written) = tokio::time::timeout(stuck, tunnel.write_all(&bytes)).await {
@@ -381,8 +381,8 @@ async fn a_client_that_reads_nothing_does_not_keep_its_tunnel() {
 }
 
 #[tokio::test]
-async fn a_place_is_held_from_the_request_until_soon_after_the_upstreams_end() {
-    // It says nothing, until it is told to.
+async fn a_permit_is_held_from_the_request_until_soon_after_the_upstream_closes() {
+    // This upstream responds only when the test writes the response.
     let upstream = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let rig = Rig::of([format!("http://{}", upstream.local_addr().unwrap())]).await;
     let open = || {
@@ -410,7 +410,7 @@ async fn a_place_is_held_from_the_request_until_soon_after_the_upstreams_end() {
     assert_eq!((while_asked, open()), (1, 0));
 }
 
-/// As under a pager: the client's window is shut, and behind its own echo the upstream's as well.
+/// As with a pager, the client stops reading. The echo then stops the upstream from reading too.
 #[tokio::test]
 #[ignore = "waits for a timeout of the kernel: make test-e2e"]
 async fn a_tunnel_outlives_a_pause_of_either_end() {

@@ -1,4 +1,4 @@
-//! How streams of events end.
+//! How watches end.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn breaking(media: &'static str, chunks: &'static [&'static [u8]]) -> Script {
         for chunk in chunks {
             stream.send_data(Bytes::from_static(chunk), false).unwrap();
         }
-        // The bytes have to leave before the connection does.
+        // The bytes must be sent before the connection closes.
         tokio::time::sleep(Duration::from_millis(50)).await;
         connection.cut.cancel();
     })
@@ -35,7 +35,7 @@ fn head(mut exchange: Exchange, media: &'static str) -> h2::SendStream<Bytes> {
     exchange.respond.send_response(response, false).unwrap()
 }
 
-/// What arrived, and whether the end was clean.
+/// The bytes received, and whether the stream ended cleanly.
 async fn read(response: Response<Incoming>) -> (Vec<u8>, bool) {
     assert_eq!(response.status(), StatusCode::OK);
     let mut body = response.into_body();
@@ -164,13 +164,13 @@ async fn drain_sends_goaway_and_closes_watches_between_events() {
     assert_eq!((&arrived[..], is_clean), (&b"{1}\n"[..], true));
     let again = client.send(crate::rig::get("/version")).await;
     assert!(again.is_err(), "the connection was told to go");
-    // The watch may have ended before the listener has taken who was waiting.
+    // The watch may have ended before the listener has accepted its backlog and closed.
     until(|| std::net::TcpStream::connect(rig.address).is_err()).await;
     until(|| rig.cluster.endpoints()[0].long_running == 0).await;
 }
 
 #[tokio::test]
-async fn client_that_leaves_takes_its_request_along() {
+async fn a_client_disconnect_cancels_the_upstream_request() {
     let (told, heard) = tokio::sync::mpsc::unbounded_channel();
     let endless = script(move |exchange| {
         let told = told.clone();
@@ -195,8 +195,8 @@ async fn client_that_leaves_takes_its_request_along() {
     );
 }
 
-/// A watch at an endpoint that is taken out ends between two events, and its client goes on
-/// elsewhere; whatever else runs there runs to its end.
+/// A watch at a removed endpoint closes between two events, and its client resumes elsewhere. Other
+/// requests at that endpoint finish.
 #[tokio::test]
 async fn watch_at_a_removed_endpoint_moves() {
     use sluice_gateway::upstream::ClusterSpec;

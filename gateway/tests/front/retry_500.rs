@@ -1,4 +1,4 @@
-//! A 500 to a read: the endpoint's fault, or the answer to what was asked.
+//! Retries of reads that get 500, which may be the endpoint's failure or the correct response.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,11 +12,11 @@ use crate::rig::{Rig, post, text};
 const POD: &str = "/api/v1/namespaces/n/pods/p";
 const BROKEN: &str = "/api/v1/namespaces/n/pods/broken";
 
-/// Says 500 to everything while the switch says so.
-fn ill(is_ill: &Arc<AtomicBool>) -> Script {
-    let is_ill = Arc::clone(is_ill);
+/// Returns 500 to every request while `is_failing` is set.
+fn failing(is_failing: &Arc<AtomicBool>) -> Script {
+    let is_failing = Arc::clone(is_failing);
     script(move |exchange| {
-        let status = if is_ill.load(Ordering::SeqCst) {
+        let status = if is_failing.load(Ordering::SeqCst) {
             StatusCode::INTERNAL_SERVER_ERROR
         } else {
             StatusCode::OK
@@ -25,7 +25,7 @@ fn ill(is_ill: &Arc<AtomicBool>) -> Script {
     })
 }
 
-/// Says 500 to the one object that its storage has lost.
+/// Returns 500 only for one corrupt object.
 fn with_a_broken_object() -> Script {
     script(|exchange| {
         let status = match exchange.request.uri().path() {
@@ -37,31 +37,35 @@ fn with_a_broken_object() -> Script {
 }
 
 #[tokio::test]
-async fn an_ill_endpoint_is_not_believed_and_is_left_out() {
-    let is_ill = Arc::new(AtomicBool::new(true));
-    let sick = Fake::start(Options::default(), ill(&is_ill)).await;
+async fn an_endpoint_that_alone_returns_500_is_ejected() {
+    let is_failing = Arc::new(AtomicBool::new(true));
+    let unhealthy = Fake::start(Options::default(), failing(&is_failing)).await;
     let healthy = Fake::start(Options::default(), fine()).await;
-    let rig = Rig::of([sick.url(), healthy.url()]).await;
+    let rig = Rig::of([unhealthy.url(), healthy.url()]).await;
     rig.probed().await;
     let mut client = rig.http2().await;
     // Lists, because their latency does not affect an endpoint's share.
     for _ in 0..40 {
         assert_eq!(client.get("/api/v1/pods").await.status(), StatusCode::OK);
     }
-    assert_eq!(sick.requests(), 5, "five in a row, then it is left out");
+    assert_eq!(
+        unhealthy.requests(),
+        5,
+        "it is ejected after five failures in a row"
+    );
     assert_eq!(rig.cluster.endpoints()[0].gate, EjectionState::Ejected);
     assert_eq!(rig.cluster.endpoints()[1].failed, 0);
-    // A write is never sent twice, whatever came back.
-    let before = sick.requests() + healthy.requests();
+    // A write is not retried after any response.
+    let before = unhealthy.requests() + healthy.requests();
     for _ in 0..10 {
         let write = post("/api/v1/namespaces/n/pods", "{}");
         text(client.send(write).await.unwrap()).await;
     }
-    assert_eq!(sick.requests() + healthy.requests() - before, 10);
+    assert_eq!(unhealthy.requests() + healthy.requests() - before, 10);
 }
 
 #[tokio::test]
-async fn what_all_of_them_say_is_the_answer_and_nobodys_fault() {
+async fn a_500_from_all_endpoints_reaches_the_client_and_ejects_none() {
     let first = Fake::start(Options::default(), with_a_broken_object()).await;
     let second = Fake::start(Options::default(), with_a_broken_object()).await;
     let rig = Rig::of([first.url(), second.url()]).await;
@@ -81,14 +85,14 @@ async fn what_all_of_them_say_is_the_answer_and_nobodys_fault() {
     assert_eq!(first.requests() + second.requests(), 80);
 }
 
-/// Nobody can read it any more, and everybody tries: it is soon asked for once.
+/// When all endpoints fail, the speculative budget runs out and each read is sent only once.
 #[tokio::test]
-async fn doubts_that_are_wrong_end() {
-    let is_ill = Arc::new(AtomicBool::new(true));
+async fn retries_that_do_not_help_exhaust_their_budget() {
+    let is_failing = Arc::new(AtomicBool::new(true));
     let all = [
-        Fake::start(Options::default(), ill(&is_ill)).await,
-        Fake::start(Options::default(), ill(&is_ill)).await,
-        Fake::start(Options::default(), ill(&is_ill)).await,
+        Fake::start(Options::default(), failing(&is_failing)).await,
+        Fake::start(Options::default(), failing(&is_failing)).await,
+        Fake::start(Options::default(), failing(&is_failing)).await,
     ];
     let rig = Rig::of(all.iter().map(Fake::url)).await;
     rig.probed().await;
@@ -97,8 +101,11 @@ async fn doubts_that_are_wrong_end() {
         let status = client.get(POD).await.status();
         assert_eq!(status, StatusCode::INTERNAL_SERVER_ERROR);
     }
-    let asked: usize = all.iter().map(Fake::requests).sum();
-    assert!(asked <= 1_100, "50 at once and a twentieth: {asked}");
-    is_ill.store(false, Ordering::SeqCst);
+    let attempts: usize = all.iter().map(Fake::requests).sum();
+    assert!(
+        attempts <= 1_100,
+        "a burst of 50 retries, then 5 %: {attempts}"
+    );
+    is_failing.store(false, Ordering::SeqCst);
     assert_eq!(client.get(POD).await.status(), StatusCode::OK);
 }
