@@ -264,9 +264,9 @@ async fn handle(cluster: &Arc<Cluster>, event: Event) -> Result<Option<String>, 
         return Ok(None);
     };
     if is_deleted {
-        log_ignored(cluster, &DiscoveryError::Deleted)
+        log_ignored(cluster, &DiscoveryError::Deleted);
     } else {
-        update(cluster, &slice).await?
+        update(cluster, &slice).await?;
     }
     Ok(Some(slice.into_version()))
 }

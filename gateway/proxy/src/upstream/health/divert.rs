@@ -294,8 +294,8 @@ mod tests {
     fn one_class_leaves_within_seconds_and_returns_after_a_trial() {
         for (broken, sound) in [(PODS, READ), (READ, PODS)] {
             let mut pair = Pair::new();
-            let status = |is_a, it: Access| {
-                if is_a && it.class == broken.class {
+            let status = |is_a, access: Access| {
+                if is_a && access.class == broken.class {
                     500
                 } else {
                     200
