@@ -659,7 +659,8 @@ impl Outgoing {
         criteria: &PickCriteria<'_>,
         is_endpoint_failure: bool,
     ) -> bool {
-        // The budgets come last, so that a request that cannot be retried takes nothing from them.
+        // The budgets come last, so that a read with a body or with no other endpoint takes nothing
+        // from them.
         let will_retry = self.replay.is_none()
             && view.has_other(criteria, self.tried, clock::now())
             && (is_endpoint_failure
