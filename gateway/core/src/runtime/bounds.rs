@@ -1,4 +1,5 @@
-//! Which fixed bounds this process has reached, for `sluice status`.
+//! Which fixed bounds this process has reached. `sluice status` reports them, and the watch cache
+//! releases no watches while the bound on forwarded ones is reached.
 //!
 //! The code that enforces a bound reports it here, so that the status needs no path to each map and
 //! queue. Only work that is already at a bound takes the lock. `docs/resource-limits.md` lists them.

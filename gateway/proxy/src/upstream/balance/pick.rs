@@ -133,8 +133,8 @@ const STICK_MORE: u64 = 64;
 /// Two positions below `count`, distinct if possible.
 fn draw(count: usize, random: u64) -> (usize, usize) {
     let count = count.max(1) as u64;
-    // The high half of `random` picks the first position. The low half picks a step of 1 to `count
-    // - 1`, so the second position cannot be the same.
+    // The high half of `random` picks the first position. The low half picks a step of 1 to
+    // `count - 1`, so the second position cannot be the same.
     let first = (random >> 32) % count;
     let step = match count {
         1 => 0,
