@@ -29,6 +29,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
 /// The recorder's start revision. Revision 1 is the empty store.
 const FIRST_REVISION: i64 = 2;
+/// For a watch that closes before the run ends, and so need not have reached any revision.
+const NOTHING_OWED: i64 = 0;
 
 /// The range, start revision and options of a watch.
 #[derive(Clone, Debug, Default)]
@@ -73,16 +75,18 @@ struct Watch {
     spec: Spec,
     /// The revision to resume from.
     next: i64,
+    /// The responses on the current connection. `None` while the watch is closed.
     log: Option<WatchLog>,
 }
 
 /// Watches on one stream.
 pub struct Stream {
-    tape: Arc<HistoryLog>,
+    history: Arc<HistoryLog>,
     client: u32,
+    /// The server to connect to. The stream reconnects when it changes.
     target: watch::Receiver<String>,
-    /// The final revision once the traffic has stopped, and zero until then.
-    end: watch::Receiver<i64>,
+    /// Zero until the traffic has stopped.
+    final_revision: watch::Receiver<i64>,
     options: StreamOptions,
     watches: BTreeMap<i64, Watch>,
     is_recorder: bool,
@@ -92,7 +96,7 @@ impl Stream {
     /// Prepares a stream. [`Stream::run`] starts it.
     #[must_use]
     pub fn new(
-        tape: &Arc<HistoryLog>,
+        history: &Arc<HistoryLog>,
         target: &watch::Receiver<String>,
         end: &watch::Receiver<i64>,
         options: StreamOptions,
@@ -104,10 +108,10 @@ impl Stream {
             log: None,
         });
         Stream {
-            client: tape.client(),
-            tape: Arc::clone(tape),
+            client: history.client(),
+            history: Arc::clone(history),
             target: target.clone(),
-            end: end.clone(),
+            final_revision: end.clone(),
             options,
             watches: (1..).zip(watches).collect(),
             is_recorder: false,
@@ -117,7 +121,7 @@ impl Stream {
     /// The recorder: the watch on all keys that the ledger is built from.
     #[must_use]
     pub fn recorder(
-        tape: &Arc<HistoryLog>,
+        history: &Arc<HistoryLog>,
         target: &watch::Receiver<String>,
         end: &watch::Receiver<i64>,
     ) -> Self {
@@ -128,7 +132,7 @@ impl Stream {
             prev_kv: true,
             ..Spec::default()
         };
-        let mut stream = Stream::new(tape, target, end, StreamOptions::default(), vec![all]);
+        let mut stream = Stream::new(history, target, end, StreamOptions::default(), vec![all]);
         stream.is_recorder = true;
         stream
     }
@@ -138,17 +142,17 @@ impl Stream {
         loop {
             let is_finished = self.session().await.unwrap_or(false);
             for watch in self.watches.values_mut() {
-                watch.close(&self.tape, 0);
+                watch.close(&self.history, NOTHING_OWED);
                 // At the end, always resume. Otherwise an unacknowledged compaction would cancel
                 // the restarted watch forever.
-                if *self.end.borrow() > 0 {
+                if *self.final_revision.borrow() > 0 {
                     continue;
                 }
                 if self.options.is_forgetful {
                     watch.next = watch.spec.start;
                 }
                 if self.options.is_at_floor {
-                    watch.next = self.tape.floor();
+                    watch.next = self.history.floor();
                 }
             }
             if is_finished {
@@ -173,7 +177,7 @@ impl Stream {
                 prev_kv: watch.spec.prev_kv,
                 no_put: watch.spec.no_put,
                 no_delete: watch.spec.no_delete,
-                opened: self.tape.now(),
+                opened: self.history.now(),
                 ..WatchLog::default()
             };
             let create = wire::watch(&log, *id, watch.spec.fragment);
@@ -196,12 +200,12 @@ impl Stream {
         let mut stopped_at = None;
         let mut received = 0;
         loop {
-            let last = *self.end.borrow();
+            let last = *self.final_revision.borrow();
             if last > 0 {
                 let since = *stopped_at.get_or_insert_with(Instant::now);
                 if self.has_caught_up(last) || since.elapsed() > CATCH_UP_TIMEOUT {
                     for watch in self.watches.values_mut() {
-                        watch.close(&self.tape, last);
+                        watch.close(&self.history, last);
                     }
                     return Ok(true);
                 }
@@ -244,26 +248,26 @@ impl Stream {
 
     fn record(&mut self, message: pb::WatchResponse) {
         let id = message.watch_id;
-        let response = wire::watch_response(message, self.tape.now());
+        let response = wire::watch_response(message, self.history.now());
         if id < 0 {
             // A progress notification without a watch ID applies to all watches of the stream.
             if response.is_progress() {
                 for watch in self.watches.values_mut() {
-                    watch.record(response.clone(), &self.tape);
+                    watch.record(response.clone(), &self.history);
                 }
             }
             return;
         }
         if let Some(watch) = self.watches.get_mut(&id) {
-            watch.record(response, &self.tape);
+            watch.record(response, &self.history);
         }
     }
 }
 
 impl Watch {
-    fn record(&mut self, response: crate::history::WatchResponse, tape: &HistoryLog) {
+    fn record(&mut self, response: crate::history::WatchResponse, history: &HistoryLog) {
         let Some(log) = &mut self.log else { return };
-        let floor = response.compact_revision;
+        let compact_revision = response.compact_revision;
         let is_canceled = response.canceled;
         if response.created && self.next == 0 {
             self.next = response.revision + 1;
@@ -276,24 +280,27 @@ impl Watch {
             let after = i64::from(!response.fragment);
             self.next = self.next.max(event.kv.modified + after);
             if log.is_recorder && event.is_delete {
-                tape.deleted(event.kv.modified);
+                // Compactions are aimed at the revisions of deletes.
+                history.deleted(event.kv.modified);
             }
         }
         if log.is_recorder {
-            tape.reached(self.next - 1);
+            history.reached(self.next - 1);
         }
         log.responses.push(response);
         if is_canceled {
-            self.close(tape, 0);
+            self.close(history, NOTHING_OWED);
             // The next session resumes at the compact revision, the oldest that is still available.
-            self.next = self.next.max(floor);
+            self.next = self.next.max(compact_revision);
         }
     }
 
-    fn close(&mut self, tape: &HistoryLog, owed_until: i64) {
+    /// Adds the watch's log to the history. The checker reports any event up to `owed_until` that
+    /// the log lacks.
+    fn close(&mut self, history: &HistoryLog, owed_until: i64) {
         if let Some(mut log) = self.log.take() {
             log.owed_until = owed_until;
-            tape.watch(log);
+            history.watch(log);
         }
     }
 }

@@ -6,6 +6,7 @@ use crate::rig::{Front, QUICK, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_sends_its_clients_away_and_a_single_gateway_keeps_them() {
+    // This gateway starts only after its configuration has been changed.
     let mut single = Front::of(1).await;
     let mut replica = Front::ready(1).await;
     let config = single.site.proxy_config() + "singleGateway: true\n";
@@ -27,12 +28,14 @@ async fn a_replica_sends_its_clients_away_and_a_single_gateway_keeps_them() {
         response.map_or(Ok(()), |response| Err(format!("{response:?}")))
     })
     .await;
+    // The replica fails this readiness check. A single gateway does not register it.
     for (front, status) in [(&replica, 500), (&single, 404)] {
         let check = front.gateway.admin.once("GET", "/readyz/reachability", "");
         assert_eq!(check.await.unwrap().status, status);
     }
 
-    // As through a load balancer that fails open.
+    // A load balancer that fails open sends clients back. This connection survives because the
+    // apiserver returns before the replica moves its clients again, 20 s after the first time.
     let returned = connect(&replica).await;
     for (front, connection) in [(&mut replica, returned), (&mut single, kept)] {
         front.upstreams[0].start().await;

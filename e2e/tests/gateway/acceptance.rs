@@ -26,8 +26,10 @@ const KILL_EVERY: Duration = Duration::from_secs(10);
 struct Write {
     op: String,
     name: String,
+    /// Empty for a delete, whose response has no resourceVersion.
     #[serde(default)]
     rv: String,
+    /// The response was lost, and a retry showed that the write had happened.
     #[serde(default)]
     settled: bool,
 }
@@ -214,6 +216,7 @@ async fn the_end_state_is_what_was_acknowledged(stack: &Stack, writes: &[Write])
             expected.insert(write.name.clone(), write.rv.clone());
         }
     }
+    // The client also creates a last object, which tells its watch to stop.
     assert_eq!(expected.len(), KEPT_OBJECTS + 1);
     assert_eq!(existing, expected);
 }

@@ -73,6 +73,7 @@ pub async fn kubernetes(
                 client.ask(count).await;
             }
             92..96 => {
+                // A list shortly before the recorder's revision, which may have been compacted.
                 let back = i64::try_from(rng.below(40)).unwrap_or(0);
                 let at = (client.tape().reach() - back).max(1);
                 client.ask(list(resource, at, PAGE)).await;

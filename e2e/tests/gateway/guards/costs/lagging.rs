@@ -1,4 +1,7 @@
 //! Collection deletes at an apiserver that has not reached the version which the guards pin.
+//!
+//! The relay makes every pinned delete fail with 504. The gateway then checks the request again, and
+//! repeats it without a version.
 
 use super::*;
 
@@ -35,20 +38,24 @@ async fn exists(front: &Front, name: &str) -> bool {
 async fn the_deletion_is_repeated_and_saved_once(front: &Front) {
     for (app, accept) in [("in-json", JSON), ("in-protobuf", PROTOBUF)] {
         let name = format!("{app}-map");
-        let labels = labels(app, false);
+        let is_critical = false;
+        let labels = labels(app, is_critical);
         front.create_named("configmaps", &name, &labels).await;
         let (status, sent) = delete(front, app, accept).await;
         assert_eq!(sent, ["DELETE 504", "DELETE 200"], "{accept}");
         assert_eq!(status, 200);
         assert!(!exists(front, &name).await);
+        // The recycle bin must hold one copy, although the delete was sent twice.
         let files = std::fs::read_dir(front.site.path("state/bin/main")).unwrap();
         let texts = files.flat_map(|file| std::fs::read_to_string(file.unwrap().path()));
         assert_eq!(texts.filter(|text| text.contains(&name)).count(), 1);
     }
 }
 
+/// Leaves the protected ConfigMap "late" for the next scenario.
 async fn the_second_check_protects_what_came_meanwhile(front: &Front) {
-    let object = json!({"metadata": {"name": "late", "labels": labels("vault", true)}});
+    let is_critical = true;
+    let object = json!({"metadata": {"name": "late", "labels": labels("vault", is_critical)}});
     let collection = front.collection("configmaps");
     front.relay.create_before_next_lag(collection, object);
     let (status, sent) = delete(front, "vault", JSON).await;
@@ -57,6 +64,7 @@ async fn the_second_check_protects_what_came_meanwhile(front: &Front) {
     assert!(exists(front, "late").await);
 }
 
+/// Needs the protected ConfigMap "late", so that both checks depend on the override.
 async fn an_override_covers_both_attempts(front: &Front) {
     let grant = json!({
         "cluster": "main", "action": "delete", "resource": "configmaps",
