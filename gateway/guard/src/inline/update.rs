@@ -39,6 +39,7 @@ pub(super) async fn run(
     match check(call, op).await {
         Ok(UpdateOutcome::Unprotected) => {
             let response = call.send(&original).await?;
+            // Only a success starts a feed, so a caller without rights cannot fill the cache.
             if response.status().is_success() {
                 guards.follow(op.resource);
             }
@@ -51,6 +52,7 @@ pub(super) async fn run(
         }
         Ok(UpdateOutcome::Rejected(response)) => call.rejected(op, response).await,
         Err(ReadError::Shed(refusal)) if guards.table.enforces(op) => Err(*refusal),
+        // Every guard that covers the request counts the failed check as a finding.
         Err(why) => call.unverified(op, &why.to_string()).await,
     }
 }
@@ -67,6 +69,12 @@ fn keeps_labels(call: &Call<'_>) -> bool {
             .is_some_and(|it| estimate::keeps_labels(&it))
 }
 
+/// Compares a protected object with what the update would make of it.
+///
+/// The result comes from the request body if the guards check only labels and the body shows that
+/// they pass. Otherwise it comes from a dry run, or from a local prediction if the server might
+/// store a dry run. If another writer may have caused the findings, the check starts again, for
+/// `ATTEMPTS` attempts in all.
 async fn check(call: &mut Call<'_>, op: &Operation<'_>) -> Result<UpdateOutcome, ReadError> {
     let table = &call.guards.table;
     let only_labels = table.checks_only_labels(op);
@@ -81,6 +89,7 @@ async fn check(call: &mut Call<'_>, op: &Operation<'_>) -> Result<UpdateOutcome,
         if only_labels && let Some(decision) = decide_by_body(call, op, &old).await? {
             return Ok(UpdateOutcome::Decided(decision));
         }
+        // This reserves memory for the decoded objects, so it must live as long as they do.
         let share = Share::default();
         if !call.reader(&share).honours_dry_runs(op.resource).await? {
             return decide_by_prediction(call, op).await;

@@ -1,4 +1,11 @@
 //! Labels that a controller copied to the objects that it creates.
+//!
+//! Such a label does not protect the object from that controller. It counts as a copy if one field
+//! manager, which is not a known tool, wrote it together with an owner reference, or together with
+//! contents that were not applied.
+//!
+//! `workload(2)` is a protected object named "web". The resource of the request decides whether the
+//! guards treat it as a workload or as a ConfigMap.
 
 use super::*;
 
@@ -32,7 +39,7 @@ fn rig() -> Rig {
     rig
 }
 
-/// Deletes with a request of this field manager.
+/// Whether the guards allow a delete whose request has this field manager.
 fn passes(rig: &Rig, manager: &str, resource: Resource<'_>, object: &Value) -> bool {
     let op = operation(Action::Delete, resource, object, &rig.user);
     let deletion = Deletion::new(&op, std::slice::from_ref(object)).by_manager(manager);
@@ -103,6 +110,7 @@ fn a_copy_is_protected_from_others_and_data_from_everybody() {
 #[test]
 fn without_a_field_manager_the_accounts_name_decides() {
     let rig = rig();
+    // The first word of "acme-server" is in the account's name. The namespace does not count.
     let copy = |it| written(workload(2), it, "Update", &["owner"]);
     allowed(rig.delete(MAPS, &copy("acme-server")));
     for manager in ["backup", "ops-operator", "system-upgrade-controller"] {
@@ -119,6 +127,7 @@ fn without_a_field_manager_the_accounts_name_decides() {
 fn the_deletion_of_a_copy_takes_only_copies_with_it() {
     let mut rig = rig();
     allowed(rig.delete(MAPS, &written(workload(2), "acme", "Update", &["owner"])));
+    // The garbage collector now deletes the dependents of "web", and then theirs.
     rig.user = user(COLLECTOR);
     let dependent = |name, owner| owned(critical(object("shop", name)), "Any", owner);
     let copy = |name, owner| written(dependent(name, owner), "acme", "Update", &["owner"]);
