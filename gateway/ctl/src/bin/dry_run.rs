@@ -25,7 +25,7 @@ pub(super) struct Access {
 pub(super) type Permissions = RefCell<HashMap<Access, bool>>;
 
 impl Run<'_> {
-    /// Whether a need of one of these kinds is restored by this run.
+    /// Whether the step depends on an object of one of these kinds that this run restores.
     pub(super) fn needs_new(&self, step: &Step, kinds: &[(&str, &str)]) -> bool {
         let needs = step.needs.iter();
         let needs = needs.filter(|it| kinds.contains(&it.group_kind()));
@@ -41,17 +41,21 @@ impl Run<'_> {
         notes: &mut Vec<Note>,
     ) -> Result<(), Failure> {
         if self.needs_new(step, &[NAMESPACE, CRD, ACCOUNT]) {
-            // The apiserver would reject it only because those do not exist yet.
+            // A dry run has not created the namespace, CRD or service account, so the apiserver's
+            // response would not be that of the real run.
             self.prepare(step, saved, notes).await?;
             self.check_permission("create", &step.entry).await?;
             notes.push(Note::Unchecked);
         } else {
+            // In a dry run, `create` sends `dryRun`, so nothing is stored.
             match self.create(step, saved, notes).await {
-                // The old object is still terminating. Admission comes before this check.
+                // The old object is still terminating. The apiserver reports a conflict only after
+                // admission, so the new object has passed that.
                 Err(Failure::Api(error)) if is_conflict(&error) => {}
                 result => drop(result?),
             }
         }
+        // Every restore ends with a patch of the field managers, which needs a stored object.
         self.check_permission("patch", &step.entry).await
     }
 
