@@ -17,7 +17,7 @@ use super::errors::Cause;
 use super::merge::Shape;
 use super::table::Columns;
 
-/// Checks, prunes and defaults an object of a custom kind; what it returns makes a 422.
+/// Validates, prunes and defaults an object. Any cause that it returns rejects the write with 422.
 pub type Schema = dyn Fn(&mut Value) -> Vec<Cause> + Send + Sync;
 
 /// Whether objects of a kind live in a namespace.
@@ -41,9 +41,9 @@ pub enum Generation {
 /// Where the scale subresource of a kind finds its numbers, as dotted paths without a leading dot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scale {
-    /// The wished count, `spec.replicas`.
+    /// The desired count, `spec.replicas`.
     pub spec_replicas: String,
-    /// The present count, `status.replicas`.
+    /// The current count, `status.replicas`.
     pub status_replicas: String,
     /// The selector: a label selector object or a string. Empty for none.
     pub selector: String,
@@ -92,7 +92,8 @@ pub struct ResourceKind {
     pub merge: Option<&'static Shape>,
     /// For custom kinds with a schema: checks and prunes an object before it is stored.
     pub schema: Option<Arc<Schema>>,
-    /// For custom kinds: the columns of its tables. `None` has those of the kind's name.
+    /// For custom kinds: the columns of its tables. With `None`, they are looked up among the
+    /// built-in columns by group and plural, and default to name and age.
     pub columns: Option<Columns>,
     /// Whether a custom resource definition made it.
     pub is_custom: bool,
@@ -131,11 +132,11 @@ pub const VERBS: [&str; 8] = [
 ];
 
 impl ResourceKind {
-    /// What can be done to its objects: all of [`VERBS`], but namespaces do not go in crowds.
+    /// All of [`VERBS`], except that namespaces have no `deletecollection`, as in kube-apiserver.
     pub fn verbs(&self) -> impl Iterator<Item = &'static str> {
-        let is_kept = self.group.is_empty() && self.plural == "namespaces";
+        let is_namespace = self.group.is_empty() && self.plural == "namespaces";
         let all = VERBS.iter().copied();
-        all.filter(move |verb| !(is_kept && *verb == "deletecollection"))
+        all.filter(move |verb| !(is_namespace && *verb == "deletecollection"))
     }
 
     /// `v1` or `apps/v1`.
@@ -210,7 +211,7 @@ impl Table {
 /// The kinds served, built-in and custom.
 pub struct Registry {
     table: ArcSwap<Table>,
-    /// What definitions are checked by; set once, before anything is served.
+    /// Validates custom resource definitions. It is set once, before anything is served.
     definition_check: OnceLock<Arc<Schema>>,
 }
 
@@ -252,10 +253,11 @@ impl Registry {
         self.table.load_full()
     }
 
-    /// Has every custom resource definition checked and completed by `check` before it is stored.
-    /// The first call counts.
+    /// Makes `check` validate and default every custom resource definition before it is stored.
+    /// Calls after the first have no effect.
     pub fn check_definitions(&self, check: Arc<Schema>) {
         if self.definition_check.set(check).is_ok() {
+            // The table is immutable, so only a rebuild attaches the check to the definitions' kind.
             let custom = self
                 .table()
                 .kinds()
