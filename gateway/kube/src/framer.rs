@@ -110,6 +110,7 @@ impl Framer {
             if !chunk.is_empty() {
                 self.chunks.push_front(chunk);
             }
+            // An oversized event takes this path too, because `append` returns the error for it.
             if !self.partial.is_empty() || event.len() > limit {
                 append(&mut self.partial, &event, limit)?;
                 event = std::mem::take(&mut self.partial).into();

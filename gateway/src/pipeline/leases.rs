@@ -47,7 +47,9 @@ fn renew<B: Backend>(
 ) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
     Box::pin(async move {
         let body = buffer_body(&mut exchange.request).await?;
-        let Some(node) = confirm::for_local_response(exchange, false).await else {
+        // Only a stale read may skip the caller's proof during an outage. A write never does.
+        let is_stale = false;
+        let Some(node) = confirm::for_local_response(exchange, is_stale).await else {
             return inner.call(exchange).await;
         };
         exchange.trace.switch_span(Some(span::CACHE));
@@ -57,6 +59,7 @@ fn renew<B: Backend>(
         }
         exchange.trace.switch_span(None);
         let (response, content) = inner.call(exchange).await?.into_parts();
+        // If the apiserver stored what the gateway would have, the next renewals can be local.
         renewal
             .verify(&body, response.status, &response.headers)
             .await;

@@ -14,6 +14,7 @@ fn write() -> Request {
 #[tokio::test]
 async fn requests_continue_after_a_goaway_and_arrive_once() {
     let leaving = script(|exchange| {
+        // Cancelling this token makes the server send GOAWAY.
         exchange.connection.goaway.cancel();
         answer(exchange, StatusCode::OK, "{}")
     });

@@ -1,5 +1,8 @@
 //! The upstream side of a watch, which keeps a streaming list's wide window within the budget.
 //!
+//! The window is the HTTP/2 receive window: what the apiserver may send before the client reads it.
+//! A wide one can fill with megabytes, so it needs a permit from the process-wide `WIDE_STREAMS`.
+//!
 //! A window cannot shrink, and idle watches must not keep the permits that lists need. After the
 //! initial events, a task therefore reads ahead by one narrow window, and holds a permit only while
 //! the client is further behind. Without one the watch ends, as a slow one does at an apiserver.
@@ -73,6 +76,10 @@ impl WatchStream {
     }
 }
 
+/// Moves frames from the wide window into a queue that holds one narrow window of bytes.
+///
+/// While the queue has capacity, the window stays empty and needs no `permit`. When the queue is
+/// full, frames collect in the window again, so the task must get a permit or end the watch.
 async fn read_ahead(
     mut incoming: Incoming,
     mut permit: Option<Permit>,
@@ -95,6 +102,7 @@ async fn read_ahead(
             None => return,
         };
         let bytes = frame.data_ref().map_or(0, Bytes::len);
+        // A frame larger than the whole queue would wait forever, and an empty one would be free.
         let bytes = u32::try_from(bytes).unwrap_or(limit).clamp(1, limit);
         let is_full = || capacity.available_permits() < bytes as usize;
         if permit.is_none() && is_full() {

@@ -36,6 +36,7 @@ fn slices_give_their_ready_addresses() {
     for bad in [
         &b"{}"[..],
         b"no",
+        // A slice that Sluice publishes lists gateways, not apiservers.
         br#"{"metadata":{"labels":{"endpointslice.kubernetes.io/managed-by":"sluice.io"}},
             "endpoints":[{"addresses":["10.0.0.1"]}],"ports":[{"port":8443}]}"#,
         br#"{"endpoints":[{"addresses":["x"]}],"ports":[{"port":1}]}"#,
