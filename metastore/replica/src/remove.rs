@@ -33,7 +33,7 @@ pub async fn remove(engine: &EngineOptions) -> Result<bool, ReplicaError> {
     if let Some(stored) = &stored {
         wait_for_silence(&mut journal, stored).await?;
     }
-    // From here on no replica starts, and one that was only paused stops.
+    // Once this head is stored, no replica starts, and one that was only paused stops.
     let removed = Head {
         format: REMOVED,
         ..Head::first()
@@ -54,8 +54,8 @@ pub async fn remove(engine: &EngineOptions) -> Result<bool, ReplicaError> {
 
 async fn delete_in_steps(journal: &mut Journal, stored: Option<Bytes>) -> Result<(), ReplicaError> {
     if let Some(Ok(head)) = stored.map(Head::parse) {
-        // Other stores may use the engine, so they get half of its time.
-        let mut trim = Trim::new(journal, |took, _deleted| took);
+        // Other stores may use the engine, so each step is followed by a pause of the same length.
+        let mut trim = Trim::new(journal, |step_duration, _deleted_bytes| step_duration);
         trim.log(head.end).await?;
     }
     // The head goes last, so that an interrupted removal leaves no store that opens.
@@ -65,11 +65,13 @@ async fn delete_in_steps(journal: &mut Journal, stored: Option<Bytes>) -> Result
     journal.delete(head).await
 }
 
-/// No replica can change the head in a full engine, so its silence proves nothing there.
+/// Fails if a replica's address accepts connections. A full engine rejects heartbeats, so an
+/// unchanged head does not prove that the replicas have stopped.
 async fn check_replicas_have_stopped(journal: &mut Journal) -> Result<(), ReplicaError> {
     let page = journal.read(Some(member_keys())).await?;
     let head: Head = decode("the head", page.head.unwrap_or_default()).unwrap_or_default();
-    // Nobody took over from the last leader. Its address may serve a restored store by now.
+    // A leader that resigns removes itself from the head, so here no replica took over from it. The
+    // addresses are not probed then, because they may serve a restored store by now.
     let Some(leader) = head.leader else {
         return Ok(());
     };

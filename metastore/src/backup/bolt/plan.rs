@@ -133,6 +133,7 @@ fn plan_branches(bucket: &dyn Bucket, below: &[Child], next: &mut u64) -> Vec<Br
         // Every branch needs two children, so the last two stay together: bbolt panics when it
         // rebalances a page without a sibling.
         let needed = match below.get(at + 1..) {
+            // The last child always joins the open branch.
             Some([]) => None,
             Some([last]) => Some(size + size_of(last)),
             _ => Some(size),

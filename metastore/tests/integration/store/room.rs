@@ -1,4 +1,8 @@
-//! The room that a store keeps on its disk for a checkpoint.
+//! The free disk space that a store keeps for a checkpoint.
+//!
+//! Only a checkpoint frees the log, so the store delays or rejects puts before they take the space
+//! for one: the bytes in use, a sixteenth more, and two segments. `defragment` requests a
+//! checkpoint, and the file "other" stands for another process that uses the disk.
 
 use std::io;
 use std::path::Path;
@@ -116,6 +120,7 @@ async fn writes_wait_for_a_slow_checkpoint_instead_of_taking_its_room() {
     tokio::task::spawn_blocking(move || reached.wait_reached())
         .await
         .unwrap();
+    // The writer is blocked once the revision stops rising.
     let mut revisions = store.subscribe();
     let quiet = Duration::from_millis(300);
     while tokio::time::timeout(quiet, revisions.changed())
@@ -182,6 +187,7 @@ fn leave_free(disk: &FaultyDisk, bytes: u64) {
 #[tokio::test]
 async fn a_checkpoint_that_cannot_fit_waits_until_it_can() {
     let (disk, store) = with_data().await;
+    // This leaves an old version, so that the compaction below takes the size under `in_use`.
     assert!(accepts(&store, "/pods/0").await);
     let in_use = store.size().in_use;
     leave_free(&disk, in_use / 2);
@@ -190,7 +196,8 @@ async fn a_checkpoint_that_cannot_fit_waits_until_it_can() {
     let before = store.stats().checkpoints;
     store.compact(store.revision()).await.unwrap();
     until(&store, "the sweep ends", |it| it.size().in_use < in_use).await;
-    // A requested one is still tried, and would follow any that began by itself.
+    // A requested checkpoint is still tried. It would run after any automatic one, so a single
+    // failure shows that the store started none itself.
     assert!(matches!(store.defragment().await, Err(Error::NoSpace)));
     assert!(!accepts(&store, "/pods/0").await);
     assert_eq!(store.stats().checkpoints_failed, 1);
@@ -209,6 +216,7 @@ async fn a_checkpoint_that_barely_fits_is_written() {
     while accepts(&store, "/pods/0").await {}
     let before = store.stats().checkpoints;
     store.compact(store.revision()).await.unwrap();
+    // This is enough for the data, but less than the store's estimate, which adds a sixteenth.
     leave_free(&disk, in_use + in_use / 32);
     let is_written = |it: &Store| it.stats().checkpoints > before;
     until(&store, "a checkpoint is written", is_written).await;
