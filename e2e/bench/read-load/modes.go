@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/http"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -35,7 +36,12 @@ func inTurns(n, limit int, work func(i int)) {
 // get requests --path from every client in a closed loop.
 func get() {
 	readers := pool(*conns)
-	awaitCache(readers[0], *server+*path)
+	// The cache forwards a lone consistent read on purpose, so only one with a version shows that it has loaded.
+	versioned := *server + *path
+	if !strings.Contains(*path, "resourceVersion=") {
+		versioned = withQuery("resourceVersion=0")
+	}
+	awaitCache(readers[0], versioned)
 	var served, failed, size atomic.Int64
 	var m meter
 	m.start()
