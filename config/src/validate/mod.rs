@@ -50,8 +50,8 @@ impl<'a> Report<'a> {
         self.errors.push(self.source.diagnostic(at, message, help));
     }
 
-    /// An error for what treats `local` as an upstream cluster, unless it is in `api.upstreamDir`.
-    /// The other rules must stay valid without that key.
+    /// Reports a document that treats `local` as an upstream cluster. Only the files in
+    /// `api.upstreamDir` may do so, because the others must still load if that setting is removed.
     fn upstream_only(&mut self, rules: &RuleSet, at: Position, message: &str, help: &str) {
         match rules.upstream_dir.as_deref() {
             None => self.error(at, message, help),

@@ -78,7 +78,7 @@ pub struct AdminChange {
     pub who: Arc<UserInfo>,
     /// The caller's address.
     pub from: SocketAddr,
-    /// The action: `breaker.trip`, `breaker.reset`, `breaker.ramp`, `reload`, `drain`.
+    /// The action, such as `breaker.trip`, `bin.purge`, `guards/reset`, `reload` or `drain`.
     pub action: &'static str,
     /// The target, such as `cluster/prod`; empty for the whole process.
     pub target: String,

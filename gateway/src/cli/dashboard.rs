@@ -104,7 +104,7 @@ impl Proxy {
     async fn serve(self, listener: TcpListener) -> io::Result<()> {
         let router = Router::new()
             .fallback(handle)
-            // A change goes to several replicas without its query.
+            // A change goes to the replicas without its query, so they would not see `dryRun`.
             .layer(middleware::from_fn(dry_run::reject))
             .layer(middleware::from_fn(cross_site::reject))
             .with_state(Arc::new(self));

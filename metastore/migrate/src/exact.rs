@@ -221,7 +221,7 @@ impl Filling<'_> {
         }
         self.state.revision = follower.revision().to_wire();
         drop(follower);
-        // Only the comparison needs this, so it need not be saved.
+        // A kill before this save loses nothing, because the data directory has the revision too.
         self.work.note(&self.state)
     }
 
@@ -369,11 +369,13 @@ fn import(
             deleted.insert(key, *revision);
         }
     }
-    let mut hung_on = HashSet::new();
+    let mut leases_in_use = HashSet::new();
     let mut keys = 0;
     let mut bytes = 0;
     while let Some(page) = pages.next_page()? {
         for item in &page {
+            // An import takes keys in ascending order, so the deletions are merged in. A watch that
+            // starts at this revision needs them.
             while let Some(first) = deleted.first_entry()
                 && **first.key() < item.key
             {
@@ -381,7 +383,7 @@ fn import(
                 first.remove();
             }
             import.put(&record(item))?;
-            hung_on.insert(item.lease);
+            leases_in_use.insert(item.lease);
             keys += 1;
             bytes += weight(item) as u64;
             if keys % REPORT_EVERY == 0 {
@@ -397,11 +399,12 @@ fn import(
         import.order(at, &changed)?;
     }
     for (id, left) in leases {
-        hung_on.remove(&id.0);
+        leases_in_use.remove(&id.0);
         import.lease(*id, *left)?;
     }
-    hung_on.remove(&0);
-    for id in hung_on {
+    leases_in_use.remove(&0);
+    // The remaining leases expired during the copy, so their keys must expire soon here too.
+    for id in leases_in_use {
         import.lease(LeaseId(id), lease::ENDED)?;
     }
     import.finish()?;

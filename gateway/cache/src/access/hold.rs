@@ -75,8 +75,9 @@ impl Access {
         self.load_deadline(None, clock::now()).is_some()
     }
 
-    /// While the pods load, a few watches a second are reviewed at once, like first ones. Relists
-    /// count apart, because a kubelet also sends one when a new pod needs a watch that it had stopped.
+    /// While the pods load, a watch that is not part of a burst is reviewed at once, because so few
+    /// reviews cannot overload the apiservers. Relists are counted apart, because a kubelet also
+    /// sends one when a new pod needs a watch that it had stopped.
     pub(crate) fn skips_hold(&self, request: &AccessRequest, is_relist: bool) -> bool {
         let arrivals = if is_relist {
             &self.held_relists
@@ -86,7 +87,7 @@ impl Access {
         request.is_of_volume()
             && self.is_loading_pods()
             && !self.awaits_apiservers(request)
-            && !arrivals.note(clock::now())
+            && !arrivals.joins_burst(clock::now())
     }
 
     pub(super) async fn until_allowed_locally(&self, request: &Arc<AccessRequest>) {

@@ -16,7 +16,7 @@ pub(crate) struct Arrivals(Mutex<VecDeque<Instant>>);
 
 impl Arrivals {
     /// Counts a watch. Returns whether it follows many others.
-    pub(crate) fn note(&self, now: Instant) -> bool {
+    pub(crate) fn joins_burst(&self, now: Instant) -> bool {
         let mut arrivals = self.0.lock();
         arrivals.retain(|at| now <= *at + BURST_WITHIN);
         let is_burst = arrivals.len() == BURST_SIZE;

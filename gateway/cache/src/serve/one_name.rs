@@ -45,7 +45,7 @@ pub(super) fn note_silent_watch(feed: &Feed, now: Instant) {
     let barrier = feed
         .current()
         .and_then(|contents| barrier_of(feed, &contents));
-    if let Some(barrier) = barrier.filter(|barrier| barrier.silent_watches.note(now)) {
+    if let Some(barrier) = barrier.filter(|barrier| barrier.silent_watches.joins_burst(now)) {
         barrier.check_soon();
     }
 }

@@ -73,7 +73,7 @@ impl Attempt<'_> {
     ) -> (Wait, Option<CountedRead>) {
         // A few such watches a second are forwarded, and taken over later. Further ones wait for
         // the events that they have missed, as after a restart of the gateway.
-        if self.resumes_before_history(feed) && feed.backfill.misses.note(clock::now()) {
+        if self.resumes_before_history(feed) && feed.backfill.misses.joins_burst(clock::now()) {
             return (Wait::InBurst, None);
         }
         if self.read.version == Version::Any || !self.could_be_served() {

@@ -1,8 +1,8 @@
 //! `sluice rules suggest`: rate rules from the peaks in profiles.
 //!
 //! The rules only observe, and none is exempt, so adding the file changes nothing for any request.
-//! None ends the search, so that enforcing them lifts no later ban. Those of one class therefore
-//! exclude each other.
+//! Each has `continue: true`, so a ban in a later rule still applies once they are enforced. A
+//! request could then match two rules of one class, so the users of those rules must not overlap.
 
 mod yaml;
 
@@ -290,7 +290,8 @@ impl Class {
         let floods = inputs.clients.iter().filter_map(|&client| {
             let peak = u64::from((self.peak)(inputs.all_peaks.get(&client.client)?));
             let unflagged = u64::from((self.peak)(&client.peaks));
-            // An accepted flood is in the limit, even if its highest period is not.
+            // An accepted flood is in the limit, even if its highest period is not. The headroom
+            // is at least 2, so a limit that is made from half the peak admits the whole peak.
             let is_accepted = client.anomaly_accepted_at.is_some() && unflagged >= peak / 2;
             let matters =
                 peak > unflagged && !is_accepted && peak * inputs.headroom > self.burst_min;

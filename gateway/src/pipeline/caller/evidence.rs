@@ -45,6 +45,8 @@ impl Evidence<'_> {
         authenticator.confirm_token(digest, self.headers, self.wall, wait)
     }
 
+    /// Authorizes the impersonation that the request asks for. Also returns whether a constrained
+    /// mode allowed it, in which case the request must bypass the cache.
     pub(super) fn impersonate(
         &self,
         user: Arc<UserInfo>,

@@ -344,7 +344,8 @@ impl Differential {
     }
 }
 
-/// Returns once the apiserver and the gateway have seen a later change of all four kinds.
+/// Returns once the apiserver and the gateway have seen a later change of roles, cluster roles and
+/// both kinds of binding.
 async fn settle(cluster: &Cluster, round: usize) {
     let mut markers = Vec::new();
     for namespace in [None, Some("a")] {
@@ -354,7 +355,8 @@ async fn settle(cluster: &Cluster, round: usize) {
             .await;
         markers.push(cluster.user(&name, &[]).await);
     }
-    // The first reads request all four proofs at once.
+    // The gateway proves its copy of a kind current only after three uses, so each of the two
+    // markers reads three times.
     for marker in markers.iter().cycle().take(6) {
         marker.direct.await_status(PODS_OF_A, 200).await;
         marker.gateway.get(PODS_OF_A).await;

@@ -37,13 +37,14 @@ fn a_storm_is_counted_and_nothing_waits() {
         .iter()
         .filter_map(|it| it.would_queue().cloned())
         .collect();
+    // The initial limit has seats for two lists, so the other 48 would queue.
     assert_eq!(queued.len(), 48);
     let send = |entry| overload.wait(entry).now_or_never().unwrap().unwrap();
     let mut permits: Vec<_> = entries.into_iter().map(send).collect();
     assert!(permits.iter().all(|it| it.preferred_endpoint().is_none()));
     assert!(!overload.is_short_of_capacity());
 
-    // These end in time, and the others outlast `maxWait`.
+    // The last ten end in time. Of the 40 that outlast `maxWait`, two have seats, so 38 are shed.
     permits.truncate(40);
     let later = start + MAX_WAIT;
     overload.tick(|_| vec!["a".into()], later);
