@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use sluice_config::{Part, ResourceName, RuleSet};
-use sluice_kube::{ApiResource, Client, Error, Limits, Path, api_versions};
+use sluice_kube::{ApiResource, Client, Error, Limits, Path, Transport, api_versions};
 use sluice_proxy::upstream::Cluster;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// The attempts span about ten minutes, for a cluster that starts after its gateway.
-const ATTEMPTS_MAX: u32 = 7;
+const ATTEMPTS_MAX: u32 = 8;
 
 /// A resource that a rule names.
 #[derive(Clone)]
@@ -43,8 +43,11 @@ pub(super) fn spawn_checks(
     checks.collect()
 }
 
-async fn check(name: String, cluster: Arc<Cluster>, named: Vec<RuleResource>) {
+async fn check(name: String, cluster: Arc<impl Transport>, named: Vec<RuleResource>) {
     for attempt in 0..ATTEMPTS_MAX {
+        if attempt > 0 {
+            tokio::time::sleep(RETRY_AFTER * (1 << (attempt - 1))).await;
+        }
         match warnings(named.clone(), Client::new(&*cluster, Limits::SMALL)).await {
             Ok(warnings) => {
                 for warning in warnings {
@@ -53,7 +56,7 @@ async fn check(name: String, cluster: Arc<Cluster>, named: Vec<RuleResource>) {
                 return;
             }
             Err(error) if is_permanent(&error) => break,
-            Err(_) => tokio::time::sleep(RETRY_AFTER * (1 << attempt)).await,
+            Err(_) => {}
         }
     }
     tracing::info!(
@@ -129,7 +132,7 @@ async fn warnings(
 mod tests {
     use bytes::Bytes;
     use sluice_core::body::Body;
-    use sluice_kube::{ResponseFuture, SendOptions, Transport};
+    use sluice_kube::{ResponseFuture, SendOptions};
 
     use super::*;
 
@@ -193,6 +196,19 @@ mod tests {
         });
         let client = Client::new(&Server(discovery), Limits::SMALL);
         assert_eq!(warnings(named.to_vec(), client).await.unwrap(), expected);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unavailable_cluster_is_tried_for_ten_minutes() {
+        let start = tokio::time::Instant::now();
+        let seconds = parking_lot::Mutex::new(Vec::new());
+        let server = Server(|_: &str| {
+            seconds.lock().push(start.elapsed().as_secs());
+            (503, "")
+        });
+        check("prod".to_owned(), Arc::new(server), Vec::new()).await;
+        assert_eq!(*seconds.lock(), [0, 5, 15, 35, 75, 155, 315, 635]);
+        assert_eq!(start.elapsed().as_secs(), 635);
     }
 
     #[tokio::test]
