@@ -408,7 +408,7 @@ impl AuditSink for AdminAudit {
             user: who.name.clone(),
             groups: who.groups.clone(),
             source: Some(*from),
-            path: format!("/admin/v1/{}", action.replace("breaker.", "breakers/")),
+            path: route_of(action),
             verb: (*action).to_owned(),
             target,
             reason: match outcome {
@@ -420,9 +420,27 @@ impl AuditSink for AdminAudit {
     }
 }
 
+/// The route of the admin API that performs `action`.
+fn route_of(action: &str) -> String {
+    let route = action.replace("breaker.", "breakers/").replace('.', "/");
+    format!("/admin/v1/{route}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_change_is_audited_under_its_route() {
+        for (action, route) in [
+            ("breaker.trip", "/admin/v1/breakers/trip"),
+            ("bin.purge", "/admin/v1/bin/purge"),
+            ("guards/reset", "/admin/v1/guards/reset"),
+            ("reload", "/admin/v1/reload"),
+        ] {
+            assert_eq!(route_of(action), route);
+        }
+    }
 
     #[test]
     fn gateway_stays_ready_while_any_cluster_is_usable() {
