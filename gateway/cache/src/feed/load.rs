@@ -15,9 +15,6 @@ use crate::cache::PagePermit;
 use crate::codec::{Codec, Event, List, ResourceType};
 use crate::contents::{Contents, Store};
 
-/// After an outage, each page of pods queues behind the reviews that the last one will end.
-const POD_PAGE_BYTES_MIN: usize = 8 << 20;
-
 /// New contents, and where they are from.
 pub(super) struct Loaded {
     pub(super) contents: Arc<Contents>,
@@ -53,18 +50,19 @@ pub(super) async fn load(feed: &Feed, has_failed: bool) -> Result<Loaded, Stop> 
 async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
     let source = feed.source(endpoint);
     let budget = &feed.shared.budget;
-    let found = source.discover().await.map_err(|error| match error {
+    // These are independent, and each request to a busy apiserver takes long.
+    let definition = Box::pin(read_definition(source));
+    let (found, version, definition) =
+        tokio::join!(source.discover(), source.version(), definition);
+    let found = found.map_err(|error| match error {
         SourceError::Unreachable(_) => Stop::NoDiscovery(error),
         _ => Stop::Source(error),
     })?;
     feed.note_list();
-    let version = source.version().await?;
+    let version = version?;
     let compresses = Box::pin(source.compresses(version.as_ref())).await;
-    let definition = Box::pin(read_definition(source)).await?;
+    let definition = definition?;
     let mut pages = source.pages(None);
-    if feed.decides_node_volumes() {
-        pages.bytes_min = POD_PAGE_BYTES_MIN;
-    }
     let permit = feed.reserve_page().await;
     let first = pages.next(&permit).await?.ok_or(SourceError::NotFound)?;
     let resource = ResourceType {

@@ -1,6 +1,5 @@
 //! A resource at the apiservers: discovery, paged lists and watches, with the gateway's credential.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,10 +28,8 @@ const WATCH: Limits = Limits {
 /// The apiserver's own limit for a list.
 pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A page is sized to a small part of what has been read so far, because the allocator keeps its
-/// buffers for a while. Large resources still get large pages, each of which the apiserver counts.
-const PAGE_SHARE: usize = 32;
-const PAGE_BYTES: RangeInclusive<usize> = (512 << 10)..=(16 << 20);
+/// Pages are large, because a feed is needed most when each request waits at a busy apiserver.
+const PAGE_BYTES: usize = 8 << 20;
 const FIRST_PAGE_ITEMS: usize = 100;
 const PAGE_ITEMS_MAX: usize = 5000;
 
@@ -289,8 +286,6 @@ impl<'a> Source<'a> {
                 None => pages,
             },
             limit: FIRST_PAGE_ITEMS,
-            bytes_min: *PAGE_BYTES.start(),
-            bytes_read: 0,
             remaining: 0,
             warnings: Vec::new(),
         }
@@ -317,9 +312,6 @@ pub(super) struct Pages<'a> {
     source: Source<'a>,
     pages: sluice_kube::Pages,
     limit: usize,
-    /// The least size that it aims at for a page.
-    pub(super) bytes_min: usize,
-    bytes_read: usize,
     /// The items after the last page that was read.
     pub(super) remaining: u64,
     pub(super) warnings: Vec<HeaderValue>,
@@ -346,14 +338,12 @@ impl Pages<'_> {
             return Ok(None);
         };
         self.warnings = page.headers.get_all(WARNING).iter().cloned().collect();
-        self.bytes_read += page.bytes;
         self.remaining = page.list.remaining;
-        let page_bytes = (self.bytes_read / PAGE_SHARE).clamp(self.bytes_min, *PAGE_BYTES.end());
         let count = page.list.items.len();
         let fitting = |bytes: usize| bytes * count / page.bytes.max(1);
-        // The next page aims at `page_bytes` and at least ten items. It leaves half of the permit
+        // The next page aims at `PAGE_BYTES` and at least ten items. It leaves half of the permit
         // free, because its objects may be larger than this page's.
-        let items = fitting(page_bytes).max(10).min(fitting(permit.bytes / 2));
+        let items = fitting(PAGE_BYTES).max(10).min(fitting(permit.bytes / 2));
         self.limit = items.clamp(1, PAGE_ITEMS_MAX.min(self.limit * PAGE_GROWTH_MAX));
         Ok(Some(page.list.try_into()?))
     }
