@@ -51,7 +51,12 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
     let source = feed.source(endpoint);
     let budget = &feed.shared.budget;
     // These are independent, and each request to a busy apiserver takes long.
-    let definition = Box::pin(read_definition(source));
+    let definition = Box::pin(async {
+        if is_built_in_group(&feed.key.group) {
+            return Ok(None);
+        }
+        source.definition().await
+    });
     let (found, version, definition) =
         tokio::join!(source.discover(), source.version(), definition);
     let found = found.map_err(|error| match error {
@@ -61,7 +66,7 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
     feed.note_list();
     let version = version?;
     let compresses = Box::pin(source.compresses(version.as_ref())).await;
-    let definition = definition?;
+    let definition = if_readable(source, definition)?;
     let mut pages = source.pages(None);
     let permit = feed.reserve_page().await;
     let first = pages.next(&permit).await?.ok_or(SourceError::NotFound)?;
@@ -103,11 +108,12 @@ async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
     })
 }
 
-async fn read_definition(source: Source<'_>) -> Result<Option<Definition>, SourceError> {
-    if is_built_in_group(&source.key.group) {
-        return Ok(None);
-    }
-    match source.definition().await {
+/// Without the right to read its definition, a feed serves all but consistent reads.
+fn if_readable(
+    source: Source<'_>,
+    definition: Result<Option<Definition>, SourceError>,
+) -> Result<Option<Definition>, SourceError> {
+    match definition {
         Err(SourceError::Forbidden | SourceError::NotFound) if !source.cluster.is_starting() => {
             if may_warn() {
                 tracing::warn!(

@@ -31,7 +31,7 @@ pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pages are large, because a feed is needed most when each request waits at a busy apiserver.
 const PAGE_BYTES: usize = 8 << 20;
 const FIRST_PAGE_ITEMS: usize = 100;
-const PAGE_ITEMS_MAX: usize = 5000;
+const PAGE_ITEMS_MAX: usize = 2000;
 
 /// Objects further on can be far larger, and an apiserver reads all of a page that is then refused.
 const PAGE_GROWTH_MAX: usize = 4;
