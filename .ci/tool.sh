@@ -4,7 +4,8 @@
 # one, unless SLUICE_EXPECT_TOOLS is set, as it is in the gate.
 #
 # usage: tool.sh cargo-nextest|cargo-deny|ruff|mypy|shellcheck|check-jsonschema|helm|promtool|oxlint|tsc|playwright-core
-#        tool.sh cargo-fuzz|umoci|kubeadm|kubelet|kube-proxy|coredns
+#        tool.sh cargo-fuzz|umoci|kubeadm|kubectl|kubelet|kube-proxy|coredns
+#        tool.sh old-kubeadm   prints that of an earlier patch release, with its other programs beside it
 #        tool.sh matplotlib    prints a Python that has it
 #        tool.sh llvm-profdata prints that of rustc's version of LLVM
 #        tool.sh rustc-macos   prints a rustc with the standard library for aarch64-apple-darwin
@@ -25,6 +26,8 @@ helm) package=kubernetes-helm version=4.2.0 ;;
 promtool) package=prometheus version=2.42.0 ;;
 umoci) package=umoci version=0.4.7 ;;
 kubeadm) package=kubernetes-server version=1.34.3 ;;
+old-kubeadm) package=kubernetes-server version=1.34.0 program=kubeadm ;;
+kubectl) package=kubernetes-client version=1.34.3 ;;
 kubelet | kube-proxy) package=kubernetes-node version=1.34.3 ;;
 coredns) package=coredns version=1.8.4 ;;
 llvm-profdata) package=llvm-tools version=$(rustc -vV | sed -n 's/^LLVM version: //p') ;;
@@ -39,7 +42,7 @@ tsc)
     extras=(@types/node@26.6.13 js-yaml@5.7.1 playwright-core@1.66.1 preact@11.3.0 uplot@1.6.32)
     ;;
 *)
-    echo "unknown tool '$name': use cargo-nextest, cargo-deny, cargo-fuzz, ruff, mypy, matplotlib, shellcheck, check-jsonschema, helm, promtool, oxlint, tsc, playwright-core, rustc-macos, llvm-profdata, umoci, kubeadm, kubelet, kube-proxy or coredns" >&2
+    echo "unknown tool '$name': use cargo-nextest, cargo-deny, cargo-fuzz, ruff, mypy, matplotlib, shellcheck, check-jsonschema, helm, promtool, oxlint, tsc, playwright-core, rustc-macos, llvm-profdata, umoci, kubeadm, old-kubeadm, kubectl, kubelet, kube-proxy or coredns" >&2
     exit 2
     ;;
 esac

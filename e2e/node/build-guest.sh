@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Prints the directory of the guest: root.img, vmlinuz, initrd, ssh-key and a static busybox. It is
-# built on first use from the Debian 12 mirror that apt uses, and again when this script changes.
+# Prints the directory of the guest: root.img, vmlinuz, initrd, ssh-key, iptables.tar and a static busybox.
+# It is built on first use from the Debian 12 mirror that apt uses, and again when this script changes.
 set -euo pipefail
 
 suite=bookworm
-packages=(systemd systemd-sysv udev dbus kmod procps openssh-server iproute2 iptables conntrack socat
+packages=(systemd systemd-sysv udev dbus kmod procps openssh-server iproute2 iptables conntrack socat rsync
     containerd runc containernetworking-plugins busybox-static)
 # Debian's mirrors keep only the latest revision of a package, so these pin the upstream versions.
 pinned=(systemd=252 containerd=1.6.20 runc=1.1.5)
@@ -65,6 +65,13 @@ install_kernel() {
     (cd initramfs && find . | ./busybox cpio -o -H newc) >initrd
 }
 
+# For kube-proxy's image.
+export_iptables() {
+    local files=(/usr/sbin/xtables-nft-multi /usr/lib/x86_64-linux-gnu/xtables) libraries
+    libraries=$(in_root find "${files[@]}" -type f -exec ldd {} + | grep -oP '/\S+(?= \(0x)' | sort -u)
+    in_root tar --dereference -c "${files[@]}" --files-from=- <<<"$libraries" >iptables.tar
+}
+
 configure() {
     local unit
     write /etc/hostname node
@@ -93,6 +100,7 @@ if [ ! -e "$out/root.img" ]; then
     {
         install_packages
         install_kernel
+        export_iptables
         configure
         mkfs.ext4 -q -d "$root" unfinished.img 8G
         rm -rf --one-file-system "$root" initramfs

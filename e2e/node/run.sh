@@ -18,9 +18,7 @@ export NODES=1
 # Everything that downloads comes first, because the namespace has no way out.
 if [ -z "${NODE_RUN:-}" ]; then
     require_host
-    dist=$(realpath -m "${DIST:-$here/../../target/dist}")
-    (cd "$dist" && sha256sum --quiet --check SHA256SUMS) || { echo "no complete release in $dist: run make dist" >&2 && exit 2; }
-
+    dist=$(find_dist)
     prepare_run
     ln -s "$dist" "$NODE_RUN/dist"
     enter_namespaces "$0" "$@"

@@ -12,6 +12,18 @@ require_host() {
     done
 }
 
+require_haproxy() {
+    command -v haproxy >/dev/null || { echo "haproxy is missing: apt-get install haproxy" >&2 && exit 2; }
+}
+
+# Prints the directory of the release.
+find_dist() {
+    local dist
+    dist=$(realpath -m "${DIST:-$here/../../target/dist}")
+    (cd "$dist" && sha256sum --quiet --check SHA256SUMS >&2) || { echo "no complete release in $dist: run make dist" >&2 && exit 2; }
+    echo "$dist"
+}
+
 # require_known NAMES CHECK...
 require_known() {
     local check
@@ -29,23 +41,34 @@ link_parts() {
     done
 }
 
-prepare_run() {
+link_tools() {
     local tool path
+    for tool; do
+        path=$(SLUICE_EXPECT_TOOLS=1 "$here/../../.ci/tool.sh" "$tool")
+        ln -s "$path" "$NODE_RUN/bin/$tool"
+    done
+}
+
+prepare_guests() {
+    local path
     NODE_RUN=$(mktemp -d "${TMPDIR:-/tmp}/sluice-node.XXXXXX")
     export NODE_RUN
     mkdir "$NODE_RUN/bin"
-    for tool in helm kubeadm kubelet kube-proxy coredns umoci; do
-        path=$(SLUICE_EXPECT_TOOLS=1 "$here/../../.ci/tool.sh" $tool)
-        ln -s "$path" "$NODE_RUN/bin/"
-    done
-    link_parts etcd kube-apiserver kube-controller-manager kube-scheduler kubectl
+    link_tools kubeadm kubelet kube-proxy coredns umoci
     path=$("$here/build-guest.sh")
     ln -s "$path" "$NODE_RUN/guest"
 }
 
+# For a control plane that runs outside the guests.
+prepare_run() {
+    prepare_guests
+    link_tools helm
+    link_parts etcd kube-apiserver kube-controller-manager kube-scheduler kubectl
+}
+
 # For two gateways of $SLUICE behind HAProxy.
 prepare_run_with_replicas() {
-    command -v haproxy >/dev/null || { echo "haproxy is missing: apt-get install haproxy" >&2 && exit 2; }
+    require_haproxy
     [ -x "${SLUICE:-}" ] || { echo "SLUICE must name the binary to test, not '${SLUICE:-}'" >&2 && exit 2; }
     prepare_run
     # A copy, so that a rebuild does not change the binary that a restart starts.
@@ -58,7 +81,7 @@ enter_namespaces() {
 }
 
 clean_up_at_exit() {
-    trap 'rm -rf "$NODE_RUN"/{*.qcow2,*.img,etcd,tools,release}; echo "logs: $NODE_RUN"' EXIT
+    trap 'rm -rf "$NODE_RUN"/{*.qcow2,*.img,etcd,images,tools,release}; echo "logs: $NODE_RUN"' EXIT
     trap 'exit 130' INT TERM
 }
 
@@ -86,7 +109,7 @@ run_checks_and_exit() {
     printf '%s\n' "" "${summary[@]}"
 
     if [ -n "${KEEP:-}" ]; then
-        echo "To run a step again: NODES=$NODES NODE_RUN=$NODE_RUN nsenter -a -w -t PID $here/step.sh NAME, with the PID of this etcd"
+        echo "To run a step again: NODES=$NODES NODE_RUN=$NODE_RUN nsenter -a -w -t PID $here/step.sh NAME, with the PID of this run's QEMU"
         sleep infinity &
         wait
     fi

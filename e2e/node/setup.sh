@@ -2,14 +2,18 @@
 # The setup steps. The control plane and one gateway run natively; only the guests run kubelets.
 : "${here:?}"
 
-# start_control_plane [APISERVER FLAG...]
-start_control_plane() {
-    local name pki=$PWD/pki
+create_network() {
     ip link set lo up
     # Without an address of its own, a bridge changes it when a port is added.
     ip link add nodes address 52:54:00:77:00:01 type bridge
     ip address add "$HOST/24" dev nodes
     ip link set nodes up
+}
+
+# start_control_plane [APISERVER FLAG...]
+start_control_plane() {
+    local name pki=$PWD/pki
+    create_network
     # kubeadm needs a default route. Services are behind this one.
     ip route add default via "$GUEST"
 
@@ -69,7 +73,7 @@ boot_guests() {
     cp guest/busybox pause/
     "$here/../image.sh" pack pause localhost/pause:1 tools/pause.tar --config.user=65535 \
         --config.entrypoint={/busybox,sh,-c,'trap exit TERM; /busybox sleep 365d & wait'}
-    mkfs.ext4 -q -O ^has_journal -d tools tools.img 1G >/dev/null
+    mkfs.ext4 -q -O ^has_journal -d tools tools.img 2G >/dev/null
     on_each_node start_guest
     on_each_node configure_guest
     on_each_node route_pods
@@ -87,6 +91,7 @@ start_guest() {
     kernel_options+=" norandmaps"
     # The guests share one image, so these override its name and address.
     kernel_options+=" systemd.hostname=$NODE ip=$GUEST::$HOST:255.255.255.0::eth0:off systemd.wants=systemd-network-generator.service"
+    kernel_options+=" ${KERNEL_OPTIONS:-}"
     daemon "qemu-$NODE" qemu-system-x86_64 -nodefaults -machine q35,accel=tcg -cpu Nehalem -smp "${GUEST_CPUS:-1}" -m 4G \
         -kernel guest/vmlinuz -initrd guest/initrd -append "$kernel_options" -display none -serial "file:console-$NODE.log" \
         -drive "if=virtio,file=$NODE.qcow2,cache=unsafe" -drive if=virtio,file=tools.img,format=raw,readonly=on \
@@ -94,11 +99,14 @@ start_guest() {
         -device virtio-rng-pci -pidfile "$NODE.pid"
 }
 
-configure_guest() {
+connect_guest() {
     await "the sshd of $NODE" guest true
     # One shared connection spares every later command the handshake.
     guest -MNf >>ssh.log 2>&1
+}
 
+configure_guest() {
+    connect_guest
     tar -C "$here/rootfs" -c etc | guest tar -xC / --no-same-owner --no-overwrite-dir
     guest sed -i "s,@POD_RANGE@,$POD_RANGE," /etc/cni/net.d/pods.conflist
     guest bash -e <<<'
@@ -120,9 +128,13 @@ route_pods() {
     done
 }
 
+load_archive() {
+    guest 'mkdir -p release && tar -xzC release --strip-components=1' <"$(echo dist/sluice-*-linux-*.tar.gz)"
+}
+
 # As docs/deployment.md says for a node without a registry.
 load_release() {
-    guest 'mkdir -p release && tar -xzC release --strip-components=1' <"$(echo dist/sluice-*-linux-*.tar.gz)"
+    load_archive
     guest 'ctr -n k8s.io images import -' <"$(echo dist/sluice-*.oci.tar)"
 }
 
