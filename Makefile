@@ -8,7 +8,7 @@ SEED   ?= 1
 export TEST_BUILD = --locked --profile e2e --workspace --features sluice-gateway/injected-faults
 
 .DEFAULT_GOAL := help
-.PHONY: help run demo rollout build unoptimized test test-e2e test-unit test-long test-observe test-control test-node test-cluster test-tikv test-build verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy verify-macos fix-fmt bench fuzz parts conformance robustness faults soak soak-heap audit dist reproduce release-check
+.PHONY: help run demo rollout build unoptimized test test-e2e test-unit test-long test-observe test-control test-node test-cluster test-kubeadm test-tikv test-build verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy verify-macos fix-fmt bench fuzz parts conformance robustness faults soak soak-heap audit dist reproduce release-check
 
 help:
 	@awk -F':.*## ' '/^##@/{print substr($$0, 5)} /^[a-z0-9-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -91,6 +91,9 @@ test-node: dist ## the image, chart and archive on an emulated node, NAME= to ch
 
 test-cluster: $(if $(SLUICE),,build) ## traffic, a drain and the fence on two emulated nodes, NAME= to choose (needs root, qemu and Go)
 	SLUICE="$(or $(SLUICE),target/release/sluice)" e2e/node/run-cluster.sh $(NAME)
+
+test-kubeadm: dist ## the manual's swap, a join, an upgrade and a reboot on an emulated cluster of `kubeadm init` (needs root, qemu and Go)
+	e2e/node/run-kubeadm.sh
 
 # The TiKV client brings a second network stack, which the other targets need not compile.
 test-tikv: TEST_BUILD := $(TEST_BUILD),sluice-gateway/tikv,sluice-e2e/tikv

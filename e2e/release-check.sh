@@ -8,7 +8,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-parts=(test-long test-node test-cluster faults soak requests storms robustness conformance replicated test-control test-observe rollout test-tikv)
+parts=(test-long test-node test-cluster test-kubeadm faults soak requests storms robustness conformance replicated test-control test-observe rollout test-tikv)
 [ $# -gt 0 ] || set -- "${parts[@]}"
 for part; do
     [[ " ${parts[*]} " == *" $part "* ]] || { echo "unknown part '$part': use ${parts[*]}" >&2 && exit 2; }

@@ -16,6 +16,16 @@ cd "${NODE_RUN:?run this through run.sh}"
 . "$here/checks/chart.sh"
 # shellcheck source=e2e/node/checks/two-nodes.sh
 . "$here/checks/two-nodes.sh"
+# shellcheck source=e2e/node/kubeadm/images.sh
+. "$here/kubeadm/images.sh"
+# shellcheck source=e2e/node/kubeadm/setup.sh
+. "$here/kubeadm/setup.sh"
+# shellcheck source=e2e/node/kubeadm/monitor.sh
+. "$here/kubeadm/monitor.sh"
+# shellcheck source=e2e/node/kubeadm/manual.sh
+. "$here/kubeadm/manual.sh"
+# shellcheck source=e2e/node/kubeadm/lifecycle.sh
+. "$here/kubeadm/lifecycle.sh"
 # shellcheck source=e2e/conformance/cluster/steps.sh
 . "$here/../conformance/cluster/steps.sh"
 
