@@ -340,14 +340,18 @@ fn a_single_gateways_site_grows_and_keeps_its_other_settings() {
     ] {
         let home = Home::new();
         home.write("site/sluice.yaml", &format!("{local}{settings}"));
-        contains(&home.init("--renew --replica a", 0), &["and a restart"]);
+        contains(
+            &home.init("--renew --replica a", 0),
+            &["and a restart", "--replace-config --allow-stopped"],
+        );
         let grown = home.read("site/sluice.yaml");
         assert!(
             grown.starts_with(&format!("{kept}shutdownDelay: {delay}")),
             "{grown}"
         );
         assert!(!grown.contains("singleGateway"), "{grown}");
-        home.init("--renew --replica a", 0);
+        let printed = home.init("--renew --replica a", 0);
+        assert!(!printed.contains("--replace-config"), "{printed}");
         assert_eq!(home.read("site/sluice.yaml"), grown);
     }
 }

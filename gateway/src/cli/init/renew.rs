@@ -98,6 +98,7 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
         );
     }
     let has_renewed = !files.is_empty();
+    let has_new_config = files.iter().any(|file| file.name == "sluice.yaml");
     let mut report = servers.report();
     let with_keys = Vec::from_iter(given.clients.iter().chain(signers.all));
     let has_new_probe = trust.probe(args, &with_keys, &mut files, &mut report)?;
@@ -126,7 +127,7 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
     // Last, so that a run which was interrupted can be repeated.
     staged.write(Vec::from_iter(seen.file()))?;
     staged.commit()?;
-    Ok(report + &next_steps(args, swap_steps))
+    Ok(report + &next_steps(args, has_new_config, swap_steps))
 }
 
 /// The request-header CAs beside `--ca-cert`, and the site's own.
@@ -181,9 +182,12 @@ fn reissue_all(
     Ok(files)
 }
 
-fn next_steps(args: &InitArgs, swap_steps: Option<String>) -> String {
+fn next_steps(args: &InitArgs, has_new_config: bool, swap_steps: Option<String>) -> String {
     let linking = linking_site(&args.out).filter(|_| args.replica.is_empty());
-    let copy = replicas::push_command(linking.as_ref().unwrap_or(&args.out));
+    let mut copy = replicas::push_command(linking.as_ref().unwrap_or(&args.out));
+    if has_new_config {
+        copy += " --replace-config";
+    }
     if args.replica.is_empty() {
         return format!(
             "A gateway that runs from this directory loads the new files by itself. Copy them to each replica that is installed, or on another host:\n  {copy}\n"
