@@ -55,7 +55,10 @@ pub(crate) enum Failure {
     Timeout(Duration),
     #[error("has too many requests waiting for it")]
     Busy,
-    #[error("is forbidden to the gateway (403; grant its user get, create and update)")]
+    // An apiserver that has not loaded its RBAC objects yet also responds with 403.
+    #[error(
+        "is forbidden to the gateway (403; if that lasts, grant its user get, create and update)"
+    )]
     Forbidden,
     #[error("cannot be read or written ({0})")]
     Status(StatusCode),
