@@ -23,7 +23,7 @@ spec:
     seccompProfile: { type: RuntimeDefault }
   containers:
   - name: sluice
-    image: sluice:0.1.3   # replace with your image, such as localhost/sluice:0.1.3
+    image: sluice:0.2.0   # replace with your image, such as localhost/sluice:0.2.0
     args: [run, --config, /etc/sluice/sluice.yaml]
     securityContext:
       allowPrivilegeEscalation: false
