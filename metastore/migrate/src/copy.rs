@@ -115,7 +115,9 @@ impl IntoLive {
                     pass += 1;
                     report.say(&format!("{error}; continuing at its latest revision"));
                 }
-                Err(error @ MigrateError::Behind { .. }) if pass == 1 => {
+                Err(error @ (MigrateError::Behind { .. } | MigrateError::OutOfReach { .. }))
+                    if pass == 1 =>
+                {
                     leave_as_found().await?;
                     return Err(error);
                 }

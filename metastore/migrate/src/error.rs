@@ -62,6 +62,19 @@ pub enum MigrateError {
         /// How many writes it takes.
         needed: i64,
     },
+    /// The target's revisions are further behind than writes can make up.
+    #[error(
+        "the target is at revision {target} and the source at {source_revision}: clients of the \
+         source would see revisions go back, and writes cannot close that gap. Restore a snapshot \
+         of the source instead (sluice metastore snapshot save, then etcdutl snapshot restore), or \
+         start with a target whose revision was raised (etcdutl snapshot restore --bump-revision)"
+    )]
+    OutOfReach {
+        /// The target's revision.
+        target: i64,
+        /// The source's revision.
+        source_revision: i64,
+    },
     /// The source was written to after the revision that was copied.
     #[error(
         "NOT moved: writes to the source after revision {copied}; it is now at {newest}. Do not cut \

@@ -18,6 +18,9 @@ use super::target;
 
 /// Writes allowed without `--pad`. They take seconds on a fast disk, and minutes on a slow one.
 pub(super) const UNASKED: i64 = 100_000;
+/// Writes allowed with `--pad`. They take over ten days at 10,000 a second. A restored store, whose
+/// revision is a time in microseconds, would need thousands of years.
+const WRITES_MAX: i64 = 10_000_000_000;
 /// Writes in flight; a server groups those that wait for the same sync.
 const AT_ONCE: usize = 64;
 /// Writes between two checks of the target's revision.
@@ -26,7 +29,7 @@ const ROUND: i64 = 4096;
 /// Writes until the target's revision is at least `goal`.
 ///
 /// # Errors
-/// `Behind` when that takes more writes than are allowed.
+/// `Behind` when that takes more writes than are allowed, and `OutOfReach` when no flag allows them.
 pub(super) async fn raise(
     target: &Remote,
     goal: i64,
@@ -37,6 +40,12 @@ pub(super) async fn raise(
     let needed = goal - begun;
     if needed <= 0 {
         return Ok(());
+    }
+    if needed > WRITES_MAX {
+        return Err(MigrateError::OutOfReach {
+            target: begun,
+            source_revision: goal,
+        });
     }
     if needed > UNASKED && !is_allowed {
         return Err(MigrateError::Behind {

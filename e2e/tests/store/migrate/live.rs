@@ -113,6 +113,22 @@ async fn target_far_behind_needs_the_pad_flag() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_revision_of_a_restored_store_is_refused_even_with_the_pad_flag() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = serve("target", &dir.path().join("target")).await;
+    let restored = dir.path().join("restored");
+    create_store_at(&restored, 1_800_000_000_000_000);
+    for flag in [None, Some("--pad")] {
+        let mut args = vec!["--data-dir", path(&restored), "--to", &target.url];
+        args.extend(flag);
+        migrate(&args).await.refused("snapshot save");
+    }
+    let (all, at) = EtcdClient::connect(&target.url).await.all().await;
+    assert!(all.is_empty(), "no bookkeeping key is left");
+    assert!(at < 10, "the target was padded to {at}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn padding_stays_within_the_quota_of_an_etcd() {
     let parts = Parts::require(&["etcd"]);
     let dir = tempfile::tempdir().unwrap();

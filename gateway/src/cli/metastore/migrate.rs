@@ -51,7 +51,7 @@ pub(in crate::cli) struct MigrateArgs {
     /// Like --follow, but exit once the source has had no writes for this long
     #[arg(long, value_name = "TIME", value_parser = time)]
     until_idle: Option<Duration>,
-    /// With --to: raise the target's revision above the source's, however many writes that takes.
+    /// With --to: raise the target's revision above the source's, with up to ten billion writes.
     /// Compacts the target along the way, which discards its history
     #[arg(long)]
     pad: bool,
