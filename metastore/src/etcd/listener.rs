@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rustls::ServerConnection;
 use tokio::net::{TcpListener, TcpStream};
@@ -134,7 +134,11 @@ impl Listener {
         let shared = Arc::new(self.shared(store, stopping));
         let glass = self.options.access.as_ref();
         if let Some(glass) = glass.and_then(|access| access.break_glass.as_ref()) {
-            log_access(self.access_log.as_ref(), &AccessEvent::Broken { glass });
+            if glass.is_broken_at(SystemTime::now()) {
+                log_access(self.access_log.as_ref(), &AccessEvent::Broken { glass });
+            } else {
+                tracing::warn!("break-glass mode has expired already; give it a later end");
+            }
         }
         let connections = TaskTracker::new();
         let accepting = TaskTracker::new();
@@ -391,7 +395,7 @@ impl Port {
         }
         let permission = Permission::of(name, self.options.access.as_ref());
         if let Permission::BreakGlass(glass, _) = &permission
-            && glass.is_broken_at(std::time::SystemTime::now())
+            && glass.is_broken_at(SystemTime::now())
         {
             let glass: &BreakGlass = glass;
             let name = name.unwrap_or_default();

@@ -242,6 +242,18 @@ async fn glass_heals_at_its_end_for_connections_that_are_open() {
 }
 
 #[tokio::test]
+async fn expired_break_glass_mode_is_not_audited_as_enabled() {
+    let glass = BreakGlass {
+        reason: "yesterday".to_owned(),
+        until: Some(SystemTime::now() - Duration::from_hours(24)),
+    };
+    let guarded = Guarded::start(access(Some(glass))).await;
+    let reader = guarded.channel("reader").await;
+    writes(&reader).await.into_iter().for_each(denied);
+    assert_eq!(*guarded.notes.0.lock(), Vec::<String>::new());
+}
+
+#[tokio::test]
 async fn names_cannot_be_asked_for_where_none_is_shown() {
     let options = EtcdOptions {
         insecure_loopback: true,
