@@ -8,7 +8,9 @@ use http::StatusCode;
 /// The caller is shown the text, so it quotes no object and no message of an apiserver.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum SaveError {
-    #[error("the gateway cannot read {0} (403 Forbidden; grant its user get and list)")]
+    #[error(
+        "the gateway cannot read {0} (403 Forbidden; if that lasts, grant its user get and list)"
+    )]
     Forbidden(String),
     #[error("the gateway cannot read {path} ({cause})")]
     Read { path: String, cause: String },
@@ -60,9 +62,9 @@ impl SaveError {
 
     pub(crate) fn retain(error: &sluice_kube::Error) -> Self {
         match error.status() {
-            Some(StatusCode::FORBIDDEN) => {
-                SaveError::RetainRefused("403 Forbidden; grant its user patch".to_owned())
-            }
+            Some(StatusCode::FORBIDDEN) => SaveError::RetainRefused(
+                "403 Forbidden; if that lasts, grant its user patch".to_owned(),
+            ),
             // These are how admission denies a request.
             Some(status @ (StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY)) => {
                 SaveError::RetainRefused(status.to_string())

@@ -52,7 +52,9 @@ pub enum ReadError {
     #[error("{}", .0.message)]
     Shed(Box<Refusal>),
     /// The gateway lacks the right.
-    #[error("the gateway cannot read {0} (403 Forbidden; grant its user get, list and watch)")]
+    #[error(
+        "the gateway cannot read {0} (403 Forbidden; if that lasts, grant its user get, list and watch)"
+    )]
     Forbidden(Path),
     /// Without the apiserver's message, which the caller may not be allowed to see.
     #[error("the gateway cannot read {0} ({1})")]
