@@ -45,6 +45,7 @@ pub(super) fn of_client(
         return Some(Hint::UnknownClient(text));
     }
     let rows = named.into_iter().flatten();
+    let rows = rows.filter(|row| !row.resource.is_empty());
     let used: BTreeSet<_> = rows.map(|row| plural(&row.resource)).collect();
     let is_unused =
         |name: &&String| !name.starts_with(['-', '!', '*']) && !used.contains(plural(name));
@@ -112,8 +113,9 @@ mod tests {
             resource: "pods/log".to_owned(),
             ..RowDetail::default()
         };
+        let discovery = RowDetail::default();
         let profiles = RowsByClient::from([
-            ("jane".to_owned(), vec![logs]),
+            ("jane".to_owned(), vec![discovery, logs]),
             ("system:serviceaccount:ops:agent".to_owned(), Vec::new()),
         ]);
         let hint = |name, resource: &str| {
