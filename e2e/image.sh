@@ -28,15 +28,18 @@ pack() {
     stable_tar --mode=u=rwX,go=rX -C "$scratch/layout" -cf "$3" oci-layout index.json blobs
 }
 
-# The libraries are those of this machine, against which the binary was linked.
+# The libraries are Debian's of this machine. The image has no ld.so.cache, so its loader would not
+# find the copy that another compiler has installed in its own directory.
 sluice_image() {
-    local root=$scratch/files version library package
+    local root=$scratch/files version libraries library package
     umask 022
     version=$("$1" version | cut -d' ' -f2)
     install -D "$1" "$root/usr/local/bin/sluice"
     # The chart gives a hostPath to the gateway's user with it.
     install -D "$(command -v chown)" "$root/usr/bin/chown"
-    for library in $(ldd "$root/usr/local/bin/sluice" "$root/usr/bin/chown" | grep -oP '/\S+(?= \(0x)' | sort -u); do
+    libraries=$(LD_LIBRARY_PATH=/lib/$(uname -m)-linux-gnu ldd "$root/usr/local/bin/sluice" "$root/usr/bin/chown")
+    for library in $(grep -oP '/\S+(?= \(0x)' <<<"$libraries" | sort -u); do
+        [[ $library == /lib* ]] || { echo "$1 needs $library, which the image could not load; build with Debian's libraries" >&2 && exit 1; }
         install -D "$library" "$root$library"
     done
     install -Dm644 "$repo/LICENSE" "$root/usr/share/doc/sluice/LICENSE"
