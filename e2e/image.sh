@@ -37,8 +37,9 @@ sluice_image() {
     install -D "$1" "$root/usr/local/bin/sluice"
     # The chart gives a hostPath to the gateway's user with it.
     install -D "$(command -v chown)" "$root/usr/bin/chown"
-    libraries=$(LD_LIBRARY_PATH=/lib/$(uname -m)-linux-gnu ldd "$root/usr/local/bin/sluice" "$root/usr/bin/chown")
-    for library in $(grep -oP '/\S+(?= \(0x)' <<<"$libraries" | sort -u); do
+    libraries=$(LD_LIBRARY_PATH=/lib/$(uname -m)-linux-gnu ldd "$root/usr/local/bin/sluice" "$root/usr/bin/chown" |
+        grep -oP '/\S+(?= \(0x)' | sort -u)
+    for library in $libraries; do
         [[ $library == /lib* ]] || { echo "$1 needs $library, which the image could not load; build with Debian's libraries" >&2 && exit 1; }
         install -D "$library" "$root$library"
     done
