@@ -59,6 +59,7 @@ cache_start_gateway() {
     # It would otherwise load the feeds that its predecessor used.
     rm -rf "$CACHE_DIR/state"
     sluice_config "$CACHE_DIR" $CACHE_FRONT $CACHE_APISERVER
+    [ -z "${CACHE_IS_SCRIPTED:-}" ] || declare_client_ca "$CACHE_DIR" "$SLUICE"
     if [ $# -gt 0 ]; then
         prefix=", metastorePrefix: /registry"
         echo "metastore: { dataDir: store, etcd: { address: '127.0.0.1:$((CACHE_APISERVER + 1))', insecureLoopback: true } }" \
@@ -206,7 +207,8 @@ cache_maximum() {
     PIDS+=("$!")
     CACHE_CLUSTER_PIDS=("$!")
     wait_ready "$CACHE_DIR" $CACHE_APISERVER
-    cache_start_gateway
+    # The scripted source cannot respond to the probe of a client CA.
+    CACHE_IS_SCRIPTED=1 cache_start_gateway
     measured=$(cache_load --cached --pid "$CACHE_GATEWAY_PID" --pods "$1" --case "$1 scripted pods" nodes)
     jq -c --argjson feed "$(cache_status)" '. + {objects: $feed.objects, object_bytes: $feed.objectBytes,
         held_bytes: $feed.heldBytes, peak_per_object_byte: (.peak_mib * 1048576 / $feed.objectBytes)}' <<<"$measured" | tee -a "$ROWS"
