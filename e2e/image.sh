@@ -37,8 +37,12 @@ sluice_image() {
     install -D "$1" "$root/usr/local/bin/sluice"
     # The chart gives a hostPath to the gateway's user with it.
     install -D "$(command -v chown)" "$root/usr/bin/chown"
-    libraries=$(LD_LIBRARY_PATH=/lib/$(uname -m)-linux-gnu ldd "$root/usr/local/bin/sluice" "$root/usr/bin/chown" |
-        grep -oP '/\S+(?= \(0x)' | sort -u)
+    libraries=$(LD_LIBRARY_PATH=/lib/$(uname -m)-linux-gnu ldd "$root/usr/local/bin/sluice" "$root/usr/bin/chown" 2>&1)
+    # ldd succeeds even if a library or one of its versions is missing.
+    if grep 'not found' <<<"$libraries" >&2; then
+        echo "$1 needs more than Debian's libraries provide; build with those" >&2 && exit 1
+    fi
+    libraries=$(grep -oP '/\S+(?= \(0x)' <<<"$libraries" | sort -u)
     for library in $libraries; do
         [[ $library == /lib* ]] || { echo "$1 needs $library, which the image could not load; build with Debian's libraries" >&2 && exit 1; }
         install -D "$library" "$root$library"
