@@ -52,7 +52,7 @@ pub enum MigrateError {
         "the target is at revision {target} and the source at {source_revision}: clients of the \
          source would see revisions go back. {needed} small writes close the gap: allow them \
          with --pad, or start with a target whose revision was raised (etcdutl snapshot restore \
-         --bump-revision)"
+         --bump-revision N --mark-compacted)"
     )]
     Behind {
         /// The target's revision.
@@ -67,7 +67,8 @@ pub enum MigrateError {
         "the target is at revision {target} and the source at {source_revision}: clients of the \
          source would see revisions go back, and writes cannot close that gap. Restore a snapshot \
          of the source instead (sluice metastore snapshot save, then etcdutl snapshot restore), or \
-         start with a target whose revision was raised (etcdutl snapshot restore --bump-revision)"
+         start with a target whose revision was raised (etcdutl snapshot restore --bump-revision N \
+         --mark-compacted)"
     )]
     OutOfReach {
         /// The target's revision.
