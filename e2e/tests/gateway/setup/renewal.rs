@@ -305,7 +305,8 @@ fn added_balancers_keep_both_sides_of_the_proxy_protocol_in_step() {
         .replace("bind :7444", "bind :443");
     home.write("site/haproxy.cfg", &edited);
     for _ in 0..2 {
-        home.init("--renew --balancer 10.0.0.9", 0);
+        let printed = home.init("--renew --balancer 10.0.0.9", 0);
+        assert!(!printed.contains("kubeconfig --replace"), "{printed}");
         contains(
             &home.read("site/sluice.yaml"),
             &["# mine", r#"From: ["10.0.0.8","10.0.0.9"]"#],

@@ -92,13 +92,14 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
         files.extend(added);
         swap_steps = steps;
     }
+    // `--balancer` writes the file even if nothing changes, and has its own note on the push.
+    let has_new_config = files.iter().any(|file| file.name == "sluice.yaml");
     if let Some(note) = super::balancers::add(args, &mut files)? {
         renewed += &format!(
             "note: {note}\nA new balancer works only once the replicas have restarted with this sluice.yaml (`sluice push --replace-config`), and HAProxy has this haproxy.cfg. If it already serves clients, they fail from the first restart until then; move them to another balancer meanwhile.\n"
         );
     }
     let has_renewed = !files.is_empty();
-    let has_new_config = files.iter().any(|file| file.name == "sluice.yaml");
     let mut report = servers.report();
     let with_keys = Vec::from_iter(given.clients.iter().chain(signers.all));
     let has_new_probe = trust.probe(args, &with_keys, &mut files, &mut report)?;
