@@ -1,6 +1,7 @@
 //! The site of `init` keeps the data of deleted claims, and does not pile up disks.
 
-use std::cell::Cell;
+use std::cell::RefCell;
+use std::collections::HashMap;
 
 use futures_util::future::join_all;
 use jiff::Timestamp;
@@ -60,57 +61,51 @@ async fn scratch_disks_do_not_pile_up(cluster: &Cluster) {
     let pause = Duration::from_secs(1);
     let runner = Operator::new(cluster, "system:serviceaccount:ci:runner");
     create_namespace(cluster, "ci").await;
-    // Directly, each volume would exist for at least as long as its claim.
-    let living = Cell::new(0_usize);
-    let longest_life = Cell::new(Duration::ZERO);
-    let started = Instant::now();
+    // For each deleted claim, when its job began and how long it lived.
+    let deleted = RefCell::new(HashMap::new());
     let job = async |n: u32| {
         sleep(pause * n).await;
-        living.set(living.get() + 1);
-        let claim = json!({"metadata": {"name": format!("scratch-{n}")}});
+        let began = Instant::now();
+        let name = format!("scratch-{n}");
+        let claim = json!({"metadata": {"name": name}});
         tokio::join!(custom::create_disk(cluster, "ci", claim), sleep(life));
-        let path = format!("{NAMESPACES}/ci/persistentvolumeclaims/scratch-{n}");
+        let path = format!("{NAMESPACES}/ci/persistentvolumeclaims/{name}");
         runner.kubectl(&format!("delete --raw {path}")).await;
-        living.set(living.get() - 1);
-        let lived = started.elapsed().saturating_sub(pause * n);
-        longest_life.set(longest_life.get().max(lived));
-    };
-    let scratch = async || {
-        let list = get(cluster, VOLUMES).await;
-        let is_scratch = |it: &&Value| {
-            it["metadata"]["name"]
-                .as_str()
-                .unwrap()
-                .starts_with("scratch-")
-        };
-        Vec::from_iter(objects(&list).iter().filter(is_scratch).cloned())
-    };
-    let ended = Cell::new(None);
-    let jobs = async {
-        join_all((0..count).map(job)).await;
-        ended.set(Some(Instant::now()));
+        deleted.borrow_mut().insert(name, (began, began.elapsed()));
     };
     let observer = async {
         let mut most_retained = 0;
+        let mut longest_extra = Duration::ZERO;
         loop {
-            let volumes = scratch().await;
-            let is_recent = |n: &u32| started.elapsed().checked_sub(pause * *n) < Some(MINUTE);
-            let begun = (0..count).filter(|n| pause * *n <= started.elapsed());
-            let bound = 2 * living.get() + begun.filter(is_recent).count();
-            assert!(volumes.len() <= bound, "{} > {bound}", volumes.len());
-            let retained = volumes.iter().filter(|it| it["spec"][RETAIN] == "Retain");
-            most_retained = most_retained.max(retained.count());
-            match ended.get().map(|it: Instant| it.elapsed()) {
-                Some(time) if volumes.is_empty() => return (most_retained, time),
-                Some(time) => assert!(time < 2 * MINUTE, "{volumes:?}"),
-                None => {}
-            }
             sleep(pause).await;
+            let have_jobs_ended = deleted.borrow().len() == count as usize;
+            let listed = Instant::now();
+            let list = get(cluster, VOLUMES).await;
+            let mut remaining = 0;
+            let mut retained = 0;
+            for volume in objects(&list) {
+                let name = volume["metadata"]["name"].as_str().unwrap();
+                let Some((began, lived)) = deleted.borrow().get(name).copied() else {
+                    continue;
+                };
+                // The bin keeps a volume for as long again as it had existed. A bound on their
+                // number would fail whenever binding has been slow and catches up.
+                let extra = listed.saturating_duration_since(began + 2 * lived);
+                assert!(extra < MINUTE, "its claim lived for {lived:.1?}: {volume}");
+                longest_extra = longest_extra.max(extra);
+                remaining += 1;
+                retained += usize::from(volume["spec"][RETAIN] == "Retain");
+            }
+            most_retained = most_retained.max(retained);
+            if have_jobs_ended && remaining == 0 {
+                return (most_retained, longest_extra);
+            }
         }
     };
-    let ((), (most_retained, time)) = tokio::join!(jobs, observer);
-    println!("the longest life was {:.1?}", longest_life.get());
-    println!("at most {most_retained} volumes were retained, and none after {time:.1?}");
+    let (_, (most_retained, extra)) = tokio::join!(join_all((0..count).map(job)), observer);
+    let lives = deleted.into_inner().into_values().map(|(_, lived)| lived);
+    println!("the longest life was {:.1?}", lives.max().unwrap());
+    println!("at most {most_retained} volumes were retained, up to {extra:.1?} past their time");
     assert!(most_retained > 0);
 }
 
