@@ -46,6 +46,10 @@ mod client {
     ///
     /// # Errors
     /// When that member or PD's leader cannot be reached.
+    #[expect(
+        clippy::result_large_err,
+        reason = "callers handle it with the client's other errors"
+    )]
     pub async fn connect(access: &Access, member: &Address) -> Result<TransactionClient, Error> {
         let mut config = Config::default()
             .with_timeout(REQUEST_TIMEOUT)
