@@ -27,7 +27,8 @@ from soak_plane import INTERRUPTIONS, RESTARTED, ROUTES, SoakPlane, unmount
 HERE = Path(__file__).resolve().parent
 # Caches and windows are still filling in a shorter run.
 LEVEL_MINUTES_MIN = 20
-RECOVERY_SECONDS = 600
+# A full disk loses audit events, and the status reports that for ten minutes.
+RECOVERY_SECONDS = 660
 # The status keeps this line for 15 minutes after the last failure, so the bin's counters are checked instead.
 PAST_BIN_FAILURE = "the recycle bin of prod did not save a deletion"
 BIN_SECONDS = 10
