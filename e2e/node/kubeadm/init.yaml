@@ -28,9 +28,10 @@ controllerManager:
   extraArgs:
   - { name: node-monitor-grace-period, value: "@NODE_GRACE@" }
   # It must still exit when the API is down, because its successor gives every node a new grace period.
-  - { name: leader-elect-lease-duration, value: 45s }
-  - { name: leader-elect-renew-deadline, value: 40s }
-  - { name: leader-elect-retry-period, value: 5s }
+  # Heartbeats pause for about 20 s longer than the API, so an outage that it survives must end within 30 s.
+  - { name: leader-elect-lease-duration, value: 30s }
+  - { name: leader-elect-renew-deadline, value: 24s }
+  - { name: leader-elect-retry-period, value: 2s }
   - { name: tls-cert-file, value: /etc/kubernetes/pki/apiserver.crt }
   - { name: tls-private-key-file, value: /etc/kubernetes/pki/apiserver.key }
 scheduler:
