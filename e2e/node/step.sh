@@ -26,6 +26,8 @@ cd "${NODE_RUN:?run this through run.sh}"
 . "$here/kubeadm/manual.sh"
 # shellcheck source=e2e/node/kubeadm/lifecycle.sh
 . "$here/kubeadm/lifecycle.sh"
+# shellcheck source=e2e/node/kubeadm/fallback.sh
+. "$here/kubeadm/fallback.sh"
 # shellcheck source=e2e/conformance/cluster/steps.sh
 . "$here/../conformance/cluster/steps.sh"
 

@@ -48,6 +48,7 @@ upgrade_cluster() {
     await_new_workload after-upgrade
     await_pods
     assert_worker_uses_gateway
+    assert_pods_use_gateway after-upgrade
     [ "$(guest systemctl show sluice -p InvocationID)" = "$gateway" ] || fail "the gateway has restarted"
     assert_unchanged ' kube-system/kube-'
 }
@@ -94,6 +95,7 @@ reboot_control_plane() {
     await_pods
     await "both nodes" kubectl wait nodes --all --for=condition=Ready
     assert_worker_uses_gateway
+    assert_pods_use_gateway after-reboot
     # For five minutes, it reports the requests that failed while the only apiserver was down.
     await "a status without problems" guest sluice status
     assert_unchanged '^node |^node-2 readiness '

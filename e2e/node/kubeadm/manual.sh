@@ -75,9 +75,7 @@ install_gateway() {
     assert_undisturbed
 }
 
-# set_backend_port PORT
-set_backend_port() {
-    sed -i -E "/^ *server /s/:[0-9]+/:$1/" haproxy.cfg
+reload_balancer() {
     kill -USR2 "$(<haproxy.pid)"
 }
 
@@ -93,7 +91,9 @@ await_gateway_behind_balancer() {
 }
 
 swap_backends() {
-    set_backend_port 8443
+    sed -i '/^ *server /s/$/ backup rise 10/' haproxy.cfg
+    printf '    %s\n' 'option allbackups' "server sluice1 $GUEST:8443 check verify none" >>haproxy.cfg
+    reload_balancer
     await_gateway_behind_balancer
     await_service node on-node node
     await "the administrator in sluice top" prints kubernetes-admin guest sluice top
@@ -104,7 +104,10 @@ swap_backends() {
 swap_back() {
     record_state
     check_live
-    set_backend_port 6443
+    as_operator <<<'kubectl delete -f site/pods.yaml'
+    await_service_port 6443
+    cp "$here/kubeadm/haproxy.cfg" .
+    reload_balancer
     await "the apiserver behind the balancer" balancer_presents /etc/kubernetes/pki/apiserver.crt
     as_operator <<<'systemctl stop sluice'
     await_new_workload after-swap-back
@@ -114,6 +117,7 @@ swap_back() {
 remove_sluice() {
     local kinds=clusterroles,clusterrolebindings,roles,rolebindings,flowschemas,prioritylevelconfigurations,leases
     kinds+=,configmaps,secrets,validatingadmissionpolicies,validatingadmissionpolicybindings,validatingwebhookconfigurations
+    kinds+=,mutatingwebhookconfigurations
     as_operator <<<'systemctl disable --now sluice; rm -r /etc/sluice /var/lib/sluice'
     follow cluster-lifecycle retained-by-bin
     follow cluster-lifecycle 'kubectl delete -f site/rbac.yaml'
