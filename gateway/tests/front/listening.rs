@@ -184,6 +184,21 @@ async fn client_certificates_are_requested_recorded_and_optional() {
 }
 
 #[tokio::test]
+async fn plain_http_gets_the_400_of_an_apiserver() {
+    let served = serve(ListenerOptions::default()).await;
+    for request in [GET, "HEAD / HTTP/1.0\r\n\r\n", "OPTIONS / HTTP/1.0\r\n\r\n"] {
+        let mut tcp = TcpStream::connect(served.address).await.unwrap();
+        tcp.write_all(request.as_bytes()).await.unwrap();
+        let mut response = String::new();
+        tcp.read_to_string(&mut response).await.unwrap();
+        assert_eq!(
+            response,
+            "HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
+        );
+    }
+}
+
+#[tokio::test]
 async fn new_certificates_serve_the_next_handshake() {
     let served = serve(ListenerOptions::default()).await;
     let next = Authority::new();

@@ -116,7 +116,9 @@ impl Serving {
         done.inspect_err(|reason| {
             let counter = match reason {
                 HandshakeError::Shed => &self.counters.handshakes_shed,
-                HandshakeError::Broken(_) => &self.counters.handshake_failures,
+                HandshakeError::PlainHttp | HandshakeError::Broken(_) => {
+                    &self.counters.handshake_failures
+                }
             };
             counter.fetch_add(1, Ordering::Relaxed);
             tracing::debug!(%peer, %reason, "handshake failed");

@@ -23,6 +23,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use super::plain_http;
 use super::tls::TlsSource;
 
 /// Handshake steps that run before other tasks get the CPU; a few milliseconds in total. A heartbeat
@@ -37,6 +38,8 @@ const GRACE: Duration = Duration::from_secs(1);
 pub(super) enum HandshakeError {
     #[error("too many concurrent handshakes")]
     Shed,
+    #[error("the client sent plain HTTP")]
+    PlainHttp,
     #[error(transparent)]
     Broken(#[from] io::Error),
 }
@@ -66,8 +69,13 @@ impl Handshakes {
     ) -> Result<TlsStream<TcpStream>, HandshakeError> {
         let lacks_memory = || self.lacks_memory();
         let lacks_permits = || self.permits.available_permits() == 0 || lacks_memory();
-        self.wait_for(Box::pin(tcp.readable()), deadline, lacks_memory)
+        let mut prefix = [0; plain_http::PREFIX_BYTES];
+        self.wait_for(Box::pin(tcp.peek(&mut prefix)), deadline, lacks_memory)
             .await?;
+        if plain_http::is_request(&prefix) {
+            Box::pin(plain_http::reject(tcp)).await?;
+            return Err(HandshakeError::PlainHttp);
+        }
         let permit = timeout_at(deadline, self.permits.acquire()).await;
         let permit = permit.map_err(|_| HandshakeError::Shed)?;
         let local = tcp.local_addr()?.ip();

@@ -16,6 +16,7 @@ mod http2;
 mod linger;
 mod options;
 mod paced;
+mod plain_http;
 mod proxy_protocol;
 mod read_ahead;
 mod request_body;
