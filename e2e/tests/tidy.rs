@@ -245,7 +245,7 @@ fn the_server_does_not_name_its_client() {
 const MODULES: [(&str, &str); 8] = [
     (
         "gateway",
-        "direct_api snapshot global_limits publish live pipeline admin control bootstrap cli",
+        "direct_api serving snapshot global_limits publish live pipeline admin control bootstrap cli",
     ),
     (
         "gateway/recycle-bin",

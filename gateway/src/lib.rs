@@ -14,6 +14,7 @@ mod global_limits;
 mod live;
 mod pipeline;
 mod publish;
+mod serving;
 mod snapshot;
 
 pub use pipeline::{Gateway, GatewayOptions};

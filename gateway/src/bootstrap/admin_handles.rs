@@ -95,13 +95,13 @@ fn health(components: &Components) -> HealthChecks {
     checks.register_strict(move |cluster| check_apiservers(&routes.load(), cluster));
     let access = crate::live::readiness(Arc::clone(&components.snapshot));
     let snapshot = Arc::clone(&components.snapshot);
-    let is_cut_off = Arc::clone(&components.is_cut_off);
+    let serving = components.serving.clone();
     let was_ready = AtomicBool::new(false);
     checks.register("clusters", Probe::Ready, move || {
         let snapshot = snapshot.load();
         // All replicas see the same slow apiservers, so their clients would have nowhere to go.
         if was_ready.load(Ordering::Relaxed)
-            && !is_cut_off.load(Ordering::Relaxed)
+            && !serving.is_cut_off()
             && gauges::clusters(&snapshot)
                 .iter()
                 .any(|cluster| cluster.has_degraded_endpoint())

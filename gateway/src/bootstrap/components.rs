@@ -1,7 +1,6 @@
 //! The running components that the admin API and the metrics read.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use arc_swap::ArcSwap;
 use axum::Router;
@@ -19,6 +18,7 @@ use super::{bin, cache, dev, gauges, guards, monitoring, overload, overload_metr
 use crate::admin::{self, AdminHandles};
 use crate::control::ControlHandle;
 use crate::live::status::Statuses;
+use crate::serving::Serving;
 use crate::snapshot::RoutingSnapshot;
 
 /// [`Telemetry`] keeps this alive, so it cannot be one of the fields.
@@ -35,7 +35,7 @@ pub(super) struct Components {
     pub(super) memory: Arc<Memory>,
     pub(super) store: Option<StoreSlot>,
     pub(super) drain: Drain,
-    pub(super) is_cut_off: Arc<AtomicBool>,
+    pub(super) serving: Serving,
     pub(super) shutdown_requested: CancellationToken,
 }
 

@@ -31,6 +31,7 @@ mod huge_pages;
 mod monitoring;
 mod notify;
 mod observing;
+mod obstacles;
 mod overload;
 mod overload_metrics;
 pub(crate) mod preflight;

@@ -5,7 +5,6 @@
 //! cause at will is not a problem, unless it uses up something that all share.
 
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
@@ -52,7 +51,7 @@ impl Components {
         let snapshot = self.snapshot.load();
         let mut found = Problems::default();
         found.single_gateway = self.config.single_gateway;
-        found.cut_off = self.is_cut_off.load(Ordering::Relaxed);
+        found.cut_off = self.serving.is_cut_off();
         self.next_start(&snapshot, names_objects, &mut found);
         self.skipped_rules(&mut found);
         self.sharing(&mut found);

@@ -5,7 +5,6 @@
 //! possible.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use sluice_apiserver::{ApiOptions, ApiServer};
@@ -40,6 +39,7 @@ use crate::admin::{self, StartingListener};
 use crate::control::{self, AssembleError, Control, ControlOptions};
 use crate::global_limits::Replicas;
 use crate::pipeline::{Gateway, GatewayOptions};
+use crate::serving::Serving;
 use crate::snapshot::Target;
 
 /// How often unused keys are removed from limits and breakers.
@@ -78,8 +78,7 @@ pub(super) struct Process {
     pub(super) handover: Option<HandoverServer>,
     pub(super) limits: Limits,
     pub(super) health: Arc<admin::HealthChecks>,
-    /// No apiserver responds.
-    pub(super) is_cut_off: Arc<AtomicBool>,
+    pub(super) serving: Serving,
     /// Keeps this replica in the `kubernetes` Service.
     pub(super) publisher: Option<crate::publish::Publisher>,
 }
@@ -156,6 +155,7 @@ impl Process {
         }
         // After a takeover nothing below may fail, because the old process has stopped accepting.
         let snapshot = control.snapshot();
+        let tls = control.tls();
         let webhook_tls = control.webhook_tls();
         let serves_pods = control.serves_pods();
         let statuses = control.check_statuses();
@@ -169,6 +169,7 @@ impl Process {
             tokio::spawn(admin::serve(listener, tls, router, stop));
         }
         process.monitor_reachability(&snapshot);
+        process.monitor_obstacles(&snapshot, tls);
         if let Some(path) = &config.upgrade_socket {
             match HandoverServer::listen(path.as_path(), for_successor.into_passed()) {
                 Err(error) if takes_over => {
@@ -295,6 +296,7 @@ impl<'a> BaseComponents<'a> {
         if let Some(store) = &store {
             control.use_metastore(Arc::new(cache::LocalStore::new(store.clone())));
         }
+        let drain = Drain::new();
         Components {
             config: self.config.clone(),
             is_dev: self.is_dev,
@@ -307,8 +309,8 @@ impl<'a> BaseComponents<'a> {
             recorder: self.recorder.clone(),
             memory: Arc::clone(&self.memory),
             store,
-            drain: Drain::new(),
-            is_cut_off: Arc::default(),
+            serving: Serving::new(drain.clone()),
+            drain,
             shutdown_requested: CancellationToken::new(),
         }
     }
@@ -356,7 +358,7 @@ impl<'a> BaseComponents<'a> {
             GatewayOptions {
                 traces: self.traces.clone(),
                 memory: Arc::clone(&self.memory),
-                drain: drain.clone(),
+                serving: components.serving.clone(),
                 ..GatewayOptions::default()
             },
         );
@@ -401,7 +403,7 @@ impl<'a> BaseComponents<'a> {
             stop_background: self.stop_background,
             handover: None,
             health,
-            is_cut_off: Arc::clone(&components.is_cut_off),
+            serving: components.serving.clone(),
             publisher: None,
             limits: self.limits,
         }

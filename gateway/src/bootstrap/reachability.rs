@@ -8,7 +8,6 @@
 //! would get the same.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -23,6 +22,7 @@ use super::gauges;
 use super::process::Process;
 use crate::admin::Probe;
 use crate::live::ca_probe::authentication_check;
+use crate::serving::Serving;
 use crate::snapshot::RoutingSnapshot;
 
 /// Leaves a load balancer five seconds to react before the clients reconnect.
@@ -35,7 +35,7 @@ const FIRST_MOVE_AFTER: Duration = Duration::from_secs(9);
 const REPEAT_MIN: Duration = Duration::from_secs(20);
 
 /// In a long outage, watches then close about as often as informers renew them anyway.
-const REPEAT_MAX: Duration = Duration::from_secs(300);
+pub(super) const REPEAT_MAX: Duration = Duration::from_secs(300);
 
 impl Process {
     /// Starts the monitor, and for a replica its readiness check. The single gateway keeps its
@@ -44,12 +44,12 @@ impl Process {
         if self.serves_api {
             return;
         }
-        let is_cut_off = Arc::clone(&self.is_cut_off);
+        let serving = self.serving.clone();
         let is_replica = !self.timeouts.is_single;
         if is_replica {
-            let reported = Arc::clone(&is_cut_off);
+            let reported = serving.clone();
             self.health.register("reachability", Probe::Ready, move || {
-                if reported.load(Ordering::Relaxed) {
+                if reported.is_cut_off() {
                     Err("no apiserver responds to this replica".to_owned())
                 } else {
                     Ok(())
@@ -68,7 +68,7 @@ impl Process {
         };
         let stop = self.stop_background.child_token();
         tokio::spawn(stop.run_until_cancelled_owned(async move {
-            monitor(&*snapshot, &is_cut_off, move_clients).await;
+            monitor(&*snapshot, &serving, move_clients).await;
         }));
     }
 }
@@ -116,7 +116,7 @@ async fn ping_endpoint(cluster: Arc<Cluster>, endpoint: Arc<str>, timeout: Durat
     Client::new(&transport, limits).send(request).await.is_ok()
 }
 
-async fn monitor(apiservers: &impl Apiservers, is_cut_off: &AtomicBool, move_clients: impl Fn()) {
+async fn monitor(apiservers: &impl Apiservers, serving: &Serving, move_clients: impl Fn()) {
     // A slow apiserver gets as much more time as its last response took.
     let mut latency = Duration::ZERO;
     loop {
@@ -129,7 +129,7 @@ async fn monitor(apiservers: &impl Apiservers, is_cut_off: &AtomicBool, move_cli
         let started = clock::now();
         let turn_unready = async {
             sleep(UNREADY_AFTER + latency).await;
-            is_cut_off.store(true, Ordering::Relaxed);
+            serving.set_cut_off(true);
             std::future::pending().await
         };
         latency = tokio::select! {
@@ -138,7 +138,8 @@ async fn monitor(apiservers: &impl Apiservers, is_cut_off: &AtomicBool, move_cli
             () = move_until_response(apiservers, &move_clients) => clock::since(started).min(FIRST_MOVE_AFTER),
             never = turn_unready => never,
         };
-        if is_cut_off.swap(false, Ordering::Relaxed) {
+        if serving.is_cut_off() {
+            serving.set_cut_off(false);
             tracing::info!("an apiserver responds again");
         }
     }
@@ -199,14 +200,14 @@ mod tests {
         let start = Instant::now();
         let end = start + Duration::from_secs(seconds);
         let outage = Outage { end, ping_seconds };
-        let is_cut_off = AtomicBool::new(false);
+        let serving = Serving::default();
         let moves = RefCell::new(Vec::new());
         let record = || moves.borrow_mut().push(start.elapsed().as_secs());
-        let mut running = std::pin::pin!(monitor(&outage, &is_cut_off, record));
+        let mut running = std::pin::pin!(monitor(&outage, &serving, record));
         let _ = tokio::time::timeout_at(end, &mut running).await;
-        let was_cut_off = is_cut_off.load(Ordering::Relaxed);
+        let was_cut_off = serving.is_cut_off();
         let _ = tokio::time::timeout(Duration::from_secs(1), &mut running).await;
-        assert!(!is_cut_off.load(Ordering::Relaxed));
+        assert!(!serving.is_cut_off());
         let _ = tokio::time::timeout(REPEAT_MAX, &mut running).await;
         (moves.take(), was_cut_off)
     }

@@ -47,7 +47,6 @@ use sluice_core::body::Body;
 use sluice_core::context::{Connection, RequestId};
 use sluice_core::net::forwarded;
 use sluice_core::request::RequestInfo;
-use sluice_core::runtime::Drain;
 use sluice_core::runtime::memory::Memory;
 use sluice_core::status::{Refusal, Stage};
 use sluice_observe::audit::Recorder;
@@ -55,6 +54,7 @@ use sluice_observe::telemetry::{RequestMetrics, Traces};
 use sluice_proxy::listener::{Handler, compress_watch};
 use tower::{ServiceBuilder, ServiceExt as _, service_fn};
 
+use crate::serving::Serving;
 use crate::snapshot::{Route, RoutingSnapshot};
 use bin::Saving;
 use caller::{Caller, authenticate};
@@ -87,8 +87,8 @@ pub struct GatewayOptions {
     pub memory: Arc<Memory>,
     /// How often the callers of long-running requests are authenticated again.
     pub reauthentication_interval: Duration,
-    /// The process's shutdown, during which load balancers' checks fail.
-    pub drain: Drain,
+    /// Decides whether load balancers' checks fail.
+    pub(crate) serving: Serving,
 }
 
 impl Default for GatewayOptions {
@@ -97,7 +97,7 @@ impl Default for GatewayOptions {
             traces: None,
             memory: Memory::unlimited(),
             reauthentication_interval: reauthentication::DEFAULT_INTERVAL,
-            drain: Drain::new(),
+            serving: Serving::default(),
         }
     }
 }
@@ -151,7 +151,7 @@ impl Gateway {
     ) -> Result<(RequestInfo, Arc<Route>, Features, Caller), Refusal> {
         let info = parse(arrival)?;
         let (route, mut features) = route(&self.snapshot, arrival)?;
-        readiness::fail_while_stopping(&info, &self.options.drain)?;
+        readiness::fail_unless_serving(&info, &self.options.serving)?;
         let traces = self.options.traces.as_ref();
         let upload = upload::begin(&mut arrival.request, &info, &self.options.memory);
         let caller = {

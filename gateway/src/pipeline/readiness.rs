@@ -1,18 +1,19 @@
-//! Fails a load balancer's check of the client port while the process stops.
+//! Fails a load balancer's check of the client port while the gateway cannot serve.
 //!
 //! At any other time the check is forwarded, so it passes for whomever an apiserver allows.
 
 use sluice_core::request::RequestInfo;
-use sluice_core::runtime::Drain;
 use sluice_core::status::{Refusal, Stage};
 
+use crate::serving::Serving;
+
 /// Runs before authentication, so that the check fails however slow the apiservers are.
-pub(super) fn fail_while_stopping(info: &RequestInfo, drain: &Drain) -> Result<(), Refusal> {
+pub(super) fn fail_unless_serving(info: &RequestInfo, serving: &Serving) -> Result<(), Refusal> {
     // An apiserver fails only `/readyz` while it stops, but kubeadm's guide checks `/healthz`.
-    let is_check = matches!(info.path(), "/healthz" | "/readyz");
-    // After a handover, the new process serves the same port.
-    if is_check && drain.is_leaving() && !drain.is_handed_over() {
-        let message = "this gateway is shutting down; connect to another one";
+    if matches!(info.path(), "/healthz" | "/readyz")
+        && let Some(obstacle) = serving.obstacle()
+    {
+        let message = format!("{obstacle}; connect to another one");
         return Err(Refusal::unavailable(Stage::Route, message));
     }
     Ok(())
@@ -23,26 +24,41 @@ mod tests {
     use std::time::Duration;
 
     use http::{HeaderMap, Method};
+    use sluice_core::runtime::Drain;
 
     use super::*;
 
-    fn fails(uri: &str, drain: &Drain) -> bool {
+    const CHECKS: [&str; 3] = ["/healthz", "/readyz", "/readyz?verbose"];
+
+    fn fails(uri: &str, serving: &Serving) -> bool {
         let uri = uri.parse().unwrap();
         let info = RequestInfo::parse(&Method::GET, &uri, &HeaderMap::new()).unwrap();
-        fail_while_stopping(&info, drain).is_err()
+        fail_unless_serving(&info, serving).is_err()
     }
 
     #[test]
     fn a_balancers_check_fails_from_the_shutdown_until_a_handover() {
-        let checks = ["/healthz", "/readyz", "/readyz?verbose"];
         let drain = Drain::new();
-        assert!(!checks.iter().any(|uri| fails(uri, &drain)));
+        let serving = Serving::new(drain.clone());
+        assert!(!CHECKS.iter().any(|uri| fails(uri, &serving)));
         drain.leave();
-        assert!(checks.iter().all(|uri| fails(uri, &drain)));
+        assert!(CHECKS.iter().all(|uri| fails(uri, &serving)));
         for uri in ["/livez", "/readyz/etcd", "/api/v1/namespaces/healthz"] {
-            assert!(!fails(uri, &drain), "{uri}");
+            assert!(!fails(uri, &serving), "{uri}");
         }
         drain.hand_over(Duration::from_secs(1));
-        assert!(!checks.iter().any(|uri| fails(uri, &drain)));
+        assert!(!CHECKS.iter().any(|uri| fails(uri, &serving)));
+    }
+
+    #[test]
+    fn a_rejected_or_expired_gateway_fails_the_check_and_one_that_is_cut_off_forwards_it() {
+        let serving = Serving::default();
+        serving.set_cut_off(true);
+        for set in [Serving::set_rejected, Serving::set_expired] {
+            set(&serving, true);
+            assert!(CHECKS.iter().all(|uri| fails(uri, &serving)));
+            set(&serving, false);
+            assert!(!CHECKS.iter().any(|uri| fails(uri, &serving)));
+        }
     }
 }

@@ -12,6 +12,7 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -25,6 +26,7 @@ use rustls::version::{TLS12, TLS13};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest as _, Sha256};
+use sluice_core::net::certificate::parse_shallow;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use super::deferred_verifier::DeferredVerifier;
@@ -106,6 +108,8 @@ struct Compiled {
     anywhere: Arc<ServerConfig>,
     /// Variants of `anywhere` with another default certificate, by local address.
     by_address: HashMap<IpAddr, Arc<ServerConfig>>,
+    /// When the last of the server certificates expires, since the Unix epoch.
+    valid_until: Duration,
 }
 
 type SpecDigest = [u8; 32];
@@ -141,6 +145,12 @@ impl TlsSource {
     #[must_use]
     pub fn current(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.current.load().anywhere)
+    }
+
+    /// Whether every server certificate has expired at `wall`, the time since the Unix epoch.
+    #[must_use]
+    pub fn has_expired(&self, wall: Duration) -> bool {
+        wall > self.current.load().valid_until
     }
 
     /// As [`TlsSource::current`], for a connection that has reached `local`.
@@ -217,6 +227,8 @@ fn compile(spec: &TlsSpec) -> Result<Compiled, TlsError> {
         builder.with_client_cert_verifier(verifier)
     };
     let names = Arc::clone(&resolver.names);
+    let presented = names.values().chain([&resolver.first]);
+    let valid_until = presented.map(|certified| end_of(certified)).max();
     let mut config = builder.with_cert_resolver(Arc::new(resolver));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     config.session_storage = rustls::server::ServerSessionMemoryCache::new(SESSIONS);
@@ -232,6 +244,16 @@ fn compile(spec: &TlsSpec) -> Result<Compiled, TlsError> {
     Ok(Compiled {
         by_address: by_address.collect(),
         anywhere: Arc::new(config),
+        valid_until: valid_until.unwrap_or(Duration::MAX),
+    })
+}
+
+/// When the leaf expires. A client may have other copies of the CAs, so their dates prove nothing.
+fn end_of(certified: &CertifiedKey) -> Duration {
+    let leaf = certified.cert.first().and_then(|der| parse_shallow(der));
+    leaf.map_or(Duration::MAX, |leaf| {
+        let seconds = leaf.validity().not_after.timestamp();
+        Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
     })
 }
 
