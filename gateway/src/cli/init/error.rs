@@ -55,6 +55,8 @@ pub(super) enum InitError {
     Replica(#[from] ReplicaError),
     #[error("nothing was written: {0}")]
     Balancer(#[from] super::balancers::BalancerError),
+    #[error("nothing was written: {0}")]
+    Prometheus(#[from] super::prometheus::PrometheusError),
     #[error("no certificate could be renewed\n{report}")]
     NothingRenewed { report: String },
     #[error("{} was not renewed: {cause}\n{report}", file.display())]

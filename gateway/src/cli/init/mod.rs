@@ -17,6 +17,7 @@ mod identity;
 mod kubeadm;
 mod pki;
 mod probes;
+mod prometheus;
 mod render;
 mod renew;
 mod renewed_client_cas;
@@ -87,6 +88,9 @@ pub(super) struct InitArgs {
     /// Where the admin API listens. Default: 127.0.0.1:9443, or :9443 with --replica
     #[arg(long, value_name = "IP:PORT")]
     admin_listen: Option<ListenAddress>,
+    /// Prometheus' service account, whose tokens may then read the metrics. With --renew, adds it
+    #[arg(long, value_name = "NAMESPACE:ACCOUNT", value_parser = prometheus::parse)]
+    prometheus: Option<String>,
     /// Directory to write
     #[arg(long, value_name = "DIR", default_value = "site")]
     out: PathBuf,
@@ -205,6 +209,7 @@ async fn init(args: &InitArgs) -> Result<String, InitError> {
             render::admin_kubeconfig(args),
         )],
     });
+    prometheus::add(args, Some(&name), &mut files)?;
     survey.notes.extend(balancers::add(args, &mut files)?);
     let policy = crate::live::admission::manifest(!args.observe);
     files.push(File::public("admission.yaml", policy));

@@ -100,6 +100,9 @@ pub(super) async fn renew(args: &InitArgs) -> Result<String, InitError> {
     let rules = SiteRules::new(&args.out, loaded.as_ref());
     let [servers, clients, seen] = bundles::update(args, &given, !rules.is_pass_through)?;
     let wanted = WantedCas::new(args, clients, rules)?;
+    let cluster = loaded
+        .as_ref()
+        .and_then(|rules| sluice_ctl::clusters::only_in(rules).ok());
     let credential = loaded.map_or(Credential::Unknown, |rules| {
         let spec = front_proxy::cluster(&args.out, &rules, &servers).map(Box::new);
         spec.map_or(Credential::Ordinary, Credential::FrontProxy)
@@ -119,6 +122,7 @@ pub(super) async fn renew(args: &InitArgs) -> Result<String, InitError> {
         files.extend(added);
         swap_steps = steps;
     }
+    super::prometheus::add(args, cluster.as_deref(), &mut files)?;
     // `--balancer` writes the file even if nothing changes, and has its own note on the push.
     let has_new_config = files.iter().any(|file| file.name == "sluice.yaml");
     if let Some(note) = super::balancers::add(args, &mut files)? {
