@@ -36,7 +36,7 @@ pub use balance::drain::EndpointUse;
 pub use call::{CallError, CallOptions};
 pub use cluster::{Cluster, ClusterCounters};
 pub use direct::Direct;
-pub use discover::PUBLISHED_BY;
+pub use discover::{PUBLISHED_BY, read_apiservers};
 pub use endpoint::EndpointView;
 pub use errors::{ErrorCount, RecentErrors};
 pub use failing_writes::FailingWrite;

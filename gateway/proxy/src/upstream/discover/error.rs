@@ -37,6 +37,8 @@ pub(super) enum DiscoveryError {
     Deleted,
     #[error("the EndpointSlice lists gateways, not apiservers")]
     ListsGateways,
+    #[error("the EndpointSlice lists gateways, and the Endpoints cannot be read: {0}")]
+    Endpoints(sluice_kube::Error),
     #[error("the EndpointSlice has no port")]
     NoPort,
     #[error("address={0} of the EndpointSlice is invalid")]

@@ -3,6 +3,7 @@
 //! A failed, empty or invalid result keeps the last known endpoints. At most [`ENDPOINTS_MAX`] are
 //! used. The cluster applies the result.
 
+mod apiservers;
 mod backoff;
 mod error;
 mod reflector;
@@ -25,6 +26,8 @@ use super::cluster::Cluster;
 use super::endpoint::parse;
 use super::pool::resolve::LOOKUP_TIMEOUT;
 use super::spec::{DiscoverySpec, EndpointSpec};
+
+pub use apiservers::read_apiservers;
 
 /// The label of the `kubernetes` EndpointSlice while it lists gateways instead of apiservers.
 pub const PUBLISHED_BY: (&str, &str) = ("endpointslice.kubernetes.io/managed-by", "sluice.io");

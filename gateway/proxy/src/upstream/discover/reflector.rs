@@ -6,6 +6,9 @@
 //!    |                          |
 //!    +---after a minute------- Poll <--403 to either; polls with a verb that is allowed
 //! ```
+//! While the slice lists gateways, it does not change with the apiservers. Each poll then reads the
+//! `Endpoints` too, and nothing is watched.
+//!
 //! Lists are consistent, because one from another apiserver's cache could undo a watch event. One
 //! request is open at a time, and failures are retried after [`Pauses`]. An open watch holds no
 //! strong reference to the cluster, which would keep it from shutting down.
@@ -20,7 +23,7 @@ use sluice_kube::{Client, Collection, Encoding, Error, Event, Limits, Request, R
 use super::backoff::Pauses;
 use super::error::DiscoveryError;
 use super::slice::{NAME, Slice};
-use super::{REQUEST_TIMEOUT, Source, apply};
+use super::{REQUEST_TIMEOUT, Source, apply, endpoint, normalize, read_apiservers};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::health::probe::ProbeState;
 use crate::upstream::transport::ServedBy;
@@ -87,7 +90,8 @@ pub(super) struct Timing {
 impl Reflector {
     /// Runs one list, watch or poll, and returns the pause before the next step.
     pub(super) async fn step(&mut self, cluster: &Weak<Cluster>, timing: Timing) -> Duration {
-        let Some(cluster) = cluster.upgrade() else {
+        let weak = cluster;
+        let Some(cluster) = weak.upgrade() else {
             return Duration::ZERO; // the task is about to be stopped
         };
         let name = cluster.name();
@@ -101,6 +105,7 @@ impl Reflector {
                     self.log_missing(&name, missing, timing.interval);
                     timing.interval.min(left)
                 }
+                Err(DiscoveryError::ListsGateways) => self.poll_endpoints(&cluster, timing).await,
                 // A starting apiserver denies everything, so all verbs may work again soon.
                 Err(error @ DiscoveryError::Forbidden(_)) => {
                     self.state = State::List;
@@ -131,7 +136,23 @@ impl Reflector {
             self.state = State::Poll(verb, clock::now() + POLL_FOR);
             return Duration::ZERO;
         }
-        self.failed(&name, &error)
+        match (&error, weak.upgrade()) {
+            (DiscoveryError::ListsGateways, Some(cluster)) => {
+                self.poll_endpoints(&cluster, timing).await
+            }
+            _ => self.failed(&name, &error),
+        }
+    }
+
+    /// Applies the `Endpoints`, and returns the pause before the slice is read again.
+    async fn poll_endpoints(&mut self, cluster: &Arc<Cluster>, timing: Timing) -> Duration {
+        match apply_endpoints(cluster).await {
+            Ok(()) => {
+                self.backoff.reset();
+                timing.interval
+            }
+            Err(error) => self.failed(&cluster.name(), &error),
+        }
     }
 
     /// The first failure is no warning, because every watch ends at some time.
@@ -274,9 +295,19 @@ async fn handle(cluster: &Arc<Cluster>, event: Event) -> Result<Option<String>, 
 async fn update(cluster: &Arc<Cluster>, slice: &Slice) -> Result<(), DiscoveryError> {
     match slice.endpoints(is_tls(cluster)) {
         Ok(found) => apply(Arc::clone(cluster), Source::Slice, found).await?,
+        Err(moved @ DiscoveryError::ListsGateways) => return Err(moved),
         Err(reason) => log_ignored(cluster, &reason),
     }
     Ok(())
+}
+
+async fn apply_endpoints(cluster: &Arc<Cluster>) -> Result<(), DiscoveryError> {
+    let addresses = read_apiservers(Client::new(&**cluster, LIMITS)).await;
+    let addresses = addresses.map_err(DiscoveryError::Endpoints)?;
+    let is_tls = is_tls(cluster);
+    let found = addresses.into_iter().map(|at| endpoint(is_tls, at, None));
+    let found = normalize(found.collect())?;
+    apply(Arc::clone(cluster), Source::Slice, found).await
 }
 
 fn log_ignored(cluster: &Cluster, reason: &DiscoveryError) {

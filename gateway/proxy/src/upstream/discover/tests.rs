@@ -47,6 +47,16 @@ fn slices_give_their_ready_addresses() {
 }
 
 #[test]
+fn endpoints_count_only_as_the_apiservers_write_them() {
+    let subset = serde_json::json!({"addresses": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}], "ports": [{"port": 6443}]});
+    let listed = |count| apiservers::listed(&serde_json::json!({"subsets": vec![&subset; count]}));
+    let both: [SocketAddr; 2] = ["10.0.0.1:6443", "[fd00::1]:6443"].map(|at| at.parse().unwrap());
+    assert_eq!(listed(1), both);
+    assert_eq!(listed(0), []);
+    assert_eq!(listed(2), []);
+}
+
+#[test]
 fn only_the_slice_named_kubernetes_counts() {
     let list = |items: &str| find(format!(r#"{{"metadata":{{}},"items":[{items}]}}"#));
     let slice = r#"{"metadata":{"name":"kubernetes"},"endpoints":[{"addresses":["10.0.0.1"]}],"ports":[{"port":6443}]}"#;

@@ -22,6 +22,7 @@ rules:
 - { apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create] }
 - { nonResourceURLs: [/readyz, /flagz, /openid/v1/jwks], verbs: [get] }
 - { apiGroups: [discovery.k8s.io], resources: [endpointslices], resourceNames: [kubernetes], verbs: [get, list, watch] }
+- { apiGroups: [""], resources: [endpoints], resourceNames: [kubernetes], verbs: [get] }
 - { apiGroups: [apiregistration.k8s.io], resources: [apiservices], verbs: [list, watch] }
 {{- $modes := include "sluice.labelModes" . | fromJsonArray }}
 {{- if or (has "enforce" $modes) (has "observe" $modes) }}
