@@ -140,7 +140,7 @@ soak-heap: ## the soak with a build that counts its live heap, to tell a leak fr
 		$$(sed -n 's/^WRAP_[A-Z]*(\([a-z_]*\).*/-Clink-arg=-Wl,--wrap=\1/p' e2e/bench/soak/live-heap.c)
 	SLUICE=target/live-heap/release/sluice e2e/bench/soak/soak.py $(ARGS)
 
-rollout: test-build ## move the kubernetes Service to the gateways and back, with apiserver restarts (needs network namespaces)
+rollout: test-build ## move the kubernetes Service to the gateways and back, in each IP family (needs network namespaces)
 	$(CARGO) test $(TEST_BUILD) --test gateway the_service_moves_to_the_gateways_and_back -- --test-threads=1 --ignored --nocapture
 
 ##@ Releases

@@ -398,6 +398,11 @@ fn diagnose(source: &Source, error: &Error) -> Diagnostic {
     let written = || scalar_at(source, at);
     let (message, help) = match error {
         Error::AliasError { error, .. } => return diagnose(source, error),
+        // Ignoring it would leave a Service that nobody updates.
+        Error::SerdeUnknownField { field, .. } if field == "kubernetesService" => (
+            "kubernetesService no longer exists: pods.yaml moves the pods".to_owned(),
+            Some("first move the Service back with Sluice 0.2.0: remove --endpoint-reconciler-type=none from the apiservers, then this key; after the upgrade, apply the pods.yaml that `sluice init --renew` writes".to_owned()),
+        ),
         Error::SerdeUnknownField {
             field, expected, ..
         } => (

@@ -45,7 +45,6 @@ mod guard_webhook;
 mod guards;
 mod ignored;
 mod kubegateway;
-mod kubernetes_service;
 mod last_good;
 mod load;
 mod located;
@@ -92,7 +91,6 @@ pub use guards::{
     GuardedOperation, Guards, GuardsSpec, Label, NoSettings, TimeOfDay, Weekday, Window,
 };
 pub use kubegateway::{Imported, import, import_global, yaml_quoted};
-pub use kubernetes_service::KubernetesService;
 pub use last_good::{LastGoodError, load_last_good, load_last_good_rules, pack};
 pub use load::{
     Loaded, RuleSet, Sourced, lint_rules, load, load_process, load_rules, load_rules_of, rule_files,

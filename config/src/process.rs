@@ -9,7 +9,6 @@ use serde::Deserialize;
 use crate::address::{HostPattern, ListenAddress, Network};
 use crate::global::GlobalLimits;
 use crate::guard_webhook::GuardWebhook;
-use crate::kubernetes_service::KubernetesService;
 use crate::located::{Located, Position};
 use crate::moment::Moment;
 use crate::path::FilePath;
@@ -77,8 +76,6 @@ pub struct GatewayConfig {
     pub state_dir: Option<FilePath>,
     /// The listener that serves guards as an admission webhook.
     pub guard_webhook: Option<GuardWebhook>,
-    /// Publishes this replica as an endpoint of the `kubernetes` Service.
-    pub kubernetes_service: Option<KubernetesService>,
     /// Shares the guards' deletion counts, latches and overrides with other replicas.
     #[serde(default)]
     pub shared_guard_state: SharedGuardState,

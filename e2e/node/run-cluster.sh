@@ -21,7 +21,7 @@ if [ -z "${NODE_RUN:-}" ]; then
 fi
 
 clean_up_at_exit
-for step in "start-control-plane --endpoint-reconciler-type=none" start-replicas boot-guests "join-test-nodes gateways"; do
+for step in start-control-plane start-replicas boot-guests "join-test-nodes gateways"; do
     # shellcheck disable=SC2086 # a step and its argument
     run_step $step || break
 done

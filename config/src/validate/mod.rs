@@ -10,7 +10,6 @@ mod cache;
 mod clients;
 mod cluster;
 mod guards;
-mod kubernetes_service;
 mod missing_match;
 mod overload;
 mod process;
@@ -169,7 +168,6 @@ pub(crate) fn together(
     admin::check_token_review(process, rules, errors);
     cache::check_metastore(process, rules, errors);
     process::check_state_dir(process, rules, errors);
-    kubernetes_service::check(process, rules, &mut Report::new(&process.source, errors));
     // With a rules directory, no cluster more likely means that its files have gone missing.
     let etcd = process
         .metastore

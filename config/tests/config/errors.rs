@@ -977,7 +977,14 @@ fn process_and_rules_are_checked_together() {
             "rulesDir: .\ndrain: 1s\n",
             "kind: x\n",
             &[
-                "conf/g.conf:7:1: unknown field `drain` (known: apiVersion, kind, listen, admin, tlsMinVersion, metastore, api, rulesDir, lastGoodFile, zone, audit, profiles, memoryLimit, upgradeSocket, shutdownDelay, drainTimeout, singleGateway, log, tracing, globalLimits, stateDir, guardWebhook, kubernetesService, sharedGuardState)",
+                "conf/g.conf:7:1: unknown field `drain` (known: apiVersion, kind, listen, admin, tlsMinVersion, metastore, api, rulesDir, lastGoodFile, zone, audit, profiles, memoryLimit, upgradeSocket, shutdownDelay, drainTimeout, singleGateway, log, tracing, globalLimits, stateDir, guardWebhook, sharedGuardState)",
+            ][..],
+        ),
+        (
+            "rulesDir: .\nkubernetesService: {cluster: a, writeEndpoints: false}\n",
+            "kind: x\n",
+            &[
+                "conf/g.conf:7:1: kubernetesService no longer exists: pods.yaml moves the pods (first move the Service back with Sluice 0.2.0: remove --endpoint-reconciler-type=none from the apiservers, then this key; after the upgrade, apply the pods.yaml that `sluice init --renew` writes)",
             ][..],
         ),
     ] {

@@ -20,11 +20,9 @@ fi
 clean_up_at_exit
 # By default, OIDC discovery sends pods to the apiserver's own address, which the node may not reach.
 keys=--service-account-jwks-uri=https://kubernetes.default.svc.cluster.local/openid/v1/jwks
+run_step start-control-plane $keys
 if [ "$way" = gateways ]; then
-    run_step start-control-plane $keys --endpoint-reconciler-type=none
     run_step start-replicas
-else
-    run_step start-control-plane $keys
 fi
 run_step boot-guests
 run_step load-test-images

@@ -17,7 +17,7 @@ start_replicas() {
     ip address add 10.77.1.1/24 dev replicas
     ip link set replicas up
     echo 1 >/proc/sys/net/ipv4/ip_forward
-    init_site site --publish-service "${REPLICAS[@]/#/--replica=}" --san="$HOST" --apiserver="https://$HOST:6443"
+    init_site site "${REPLICAS[@]/#/--replica=}" --san="$HOST" --apiserver="https://$HOST:6443"
     for number in 1 2; do
         touch "net-$number"
         unshare --net="net-$number" true
@@ -30,6 +30,8 @@ start_replicas() {
     done
     daemon haproxy haproxy -db -f site/haproxy.cfg
     await_serving "$BALANCER"
+    kubectl apply -f site/pods.yaml >/dev/null
+    await "the replicas in the kubernetes Service" prints "8443 +${REPLICAS[0]},${REPLICAS[1]}" kubectl get endpointslice kubernetes
 }
 
 restart_replicas() {

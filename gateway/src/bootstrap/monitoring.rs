@@ -66,6 +66,12 @@ pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Snapshot, status
     };
     observe_check("sluice_check_errors", Status::all_errors);
     observe_check("sluice_missing_cas", |it| it.missing_cas.lock().len());
+    observe_check("sluice_service_applied", |status| {
+        status.service.lock().is_applied.into()
+    });
+    observe_check("sluice_service_gateways", |status| {
+        status.service.lock().gateways
+    });
     observe_check("sluice_service_unpublished", |it| {
         it.unpublished.lock().iter().len()
     });

@@ -80,7 +80,7 @@ pub(super) struct Process {
     pub(super) health: Arc<admin::HealthChecks>,
     pub(super) serving: Serving,
     /// Keeps this replica in the `kubernetes` Service.
-    pub(super) publisher: Option<crate::publish::Publisher>,
+    pub(super) publisher: crate::publish::Publisher,
 }
 
 impl Process {
@@ -157,11 +157,7 @@ impl Process {
         let snapshot = control.snapshot();
         let tls = control.tls();
         let webhook_tls = control.webhook_tls();
-        let serves_pods = control.serves_pods();
-        let statuses = control.check_statuses();
         let mut process = base.serve(control, store, warm_up, listeners.gateway, admin);
-        let bound = for_successor.gateway_address();
-        process.publish(&config, bound, &snapshot, serves_pods, statuses);
         if let Some((listener, tls)) = listeners.webhook.zip(webhook_tls) {
             let tls = Arc::new(move || tls.current());
             let router = guards::webhooks(&snapshot);
@@ -328,6 +324,20 @@ impl<'a> BaseComponents<'a> {
         }
     }
 
+    fn pipeline(&self, components: &Components) -> Arc<Gateway> {
+        Gateway::new(
+            Arc::clone(&components.snapshot),
+            self.recorder.clone(),
+            self.telemetry.requests(),
+            GatewayOptions {
+                traces: self.traces.clone(),
+                memory: Arc::clone(&self.memory),
+                serving: components.serving.clone(),
+                ..GatewayOptions::default()
+            },
+        )
+    }
+
     /// Registers metrics, starts the background tasks, and serves the gateway and admin listeners.
     fn serve(
         self,
@@ -344,6 +354,7 @@ impl<'a> BaseComponents<'a> {
         let admin_tls = control.admin_tls();
         let gateway = gateway.paced_by(Arc::clone(&self.memory));
         let slot = store.as_ref().map(|store| store.slot.clone());
+        let pod_setup = control.pod_setup();
         let components = Arc::new(self.connect(control, slot, &gateway));
         let snapshot = &components.snapshot;
         let drain = components.drain.clone();
@@ -351,18 +362,10 @@ impl<'a> BaseComponents<'a> {
         let breakers = Breakers::start(manual, snapshot, components.control.state(), stop);
         breakers.register_metrics(telemetry);
         Arc::clone(&components).register_metrics(telemetry);
-        let pipeline = Gateway::new(
-            Arc::clone(snapshot),
-            self.recorder.clone(),
-            telemetry.requests(),
-            GatewayOptions {
-                traces: self.traces.clone(),
-                memory: Arc::clone(&self.memory),
-                serving: components.serving.clone(),
-                ..GatewayOptions::default()
-            },
-        );
-        let gateway = tokio::spawn(gateway.serve(tls, pipeline.handler(), drain.clone()));
+        let (webhook, publisher) =
+            super::service::start(&components, pod_setup, stop.child_token());
+        let handler = self.pipeline(&components).handler_with(Some(webhook));
+        let gateway = tokio::spawn(gateway.serve(tls, handler, drain.clone()));
 
         let profiles = self.profiles.profiles.clone();
         let handles =
@@ -404,7 +407,7 @@ impl<'a> BaseComponents<'a> {
             handover: None,
             health,
             serving: components.serving.clone(),
-            publisher: None,
+            publisher,
             limits: self.limits,
         }
     }

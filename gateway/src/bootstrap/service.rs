@@ -1,57 +1,41 @@
-//! Connects `kubernetesService` to the rest of the process: its address, cluster and readiness.
+//! Connects the webhook and the publisher of the `kubernetes` Service to the rest of the process.
 
-use std::net::SocketAddr;
+use std::net::Ipv6Addr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
-use arc_swap::ArcSwap;
-use sluice_config::GatewayConfig;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
-use super::gauges;
-use super::process::Process;
-use crate::control::live::advertised;
+use super::components::Components;
 use crate::live::service::unpublished;
-use crate::live::status::Statuses;
-use crate::publish::{Publisher, Replica};
-use crate::snapshot::RoutingSnapshot;
+use crate::publish::{Listing, PublishError, Publisher, Replica, Setup, Webhook};
 
-impl Process {
-    /// Starts to publish this replica, if that is configured. `bound` is the listener's address.
-    pub(super) fn publish(
-        &mut self,
-        config: &GatewayConfig,
-        bound: Option<SocketAddr>,
-        snapshot: &Arc<ArcSwap<RoutingSnapshot>>,
-        serves_pods: Arc<AtomicBool>,
-        statuses: Arc<Statuses>,
-    ) {
-        let Some(service) = &config.kubernetes_service else {
-            return;
-        };
-        let name = service.cluster.value.clone();
-        let snapshot = Arc::clone(snapshot);
-        let cluster = name.clone();
-        let health = Arc::clone(&self.health);
-        let replica = Replica {
-            address: advertised(config, bound),
-            cluster: Box::new(move || {
-                let mut clusters = gauges::clusters(&snapshot.load()).into_iter();
-                clusters.find(|it| it.name() == name)
-            }),
-            is_ready: Box::new(move || health.failures().is_empty()),
-            serves_pods,
-            report: Box::new(move |problem| {
-                let all = statuses.lock().clone();
-                if let Some((_, status)) = all.iter().find(|(name, _)| *name == cluster) {
-                    *status.unpublished.lock() = problem.map(unpublished);
-                }
-            }),
-            drain: self.drain.clone(),
-            writes_endpoints: service.write_endpoints,
-        };
-        self.publisher = Some(Publisher::spawn(
-            replica,
-            self.stop_background.child_token(),
-        ));
-    }
+/// Starts the publisher, and returns it with the webhook that the client port must serve.
+pub(super) fn start(
+    components: &Components,
+    setup: watch::Receiver<Setup>,
+    stop: CancellationToken,
+) -> (Arc<Webhook>, Publisher) {
+    let snapshot = Arc::clone(&components.snapshot);
+    let address = components.config.listen.address;
+    let webhook = Webhook::new(Replica {
+        cluster: Box::new(move || snapshot.load().route(None, None).ok()?.cluster().cloned()),
+        serving: components.serving.clone(),
+        setup,
+        listens_on: if address.is_port_only() {
+            Ipv6Addr::UNSPECIFIED.into()
+        } else {
+            address.get().ip()
+        },
+    });
+    let statuses = Arc::clone(&components.checks);
+    let report = move |cluster: &str, listing: Listing, problem: Option<&PublishError>| {
+        let all = statuses.lock().clone();
+        if let Some((_, status)) = all.iter().find(|(name, _)| name == cluster) {
+            *status.service.lock() = listing;
+            *status.unpublished.lock() = problem.map(unpublished);
+        }
+    };
+    let publisher = Publisher::spawn(Arc::clone(&webhook), Box::new(report), stop);
+    (webhook, publisher)
 }

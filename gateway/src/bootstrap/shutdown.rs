@@ -187,12 +187,11 @@ impl Process {
         let mut budget = self.timeouts.drain;
         if cause == ShutdownCause::Requested {
             let withdrawn = crate::publish::withdraw(self.publisher);
-            let ((), has_other_replicas) = tokio::join!(
+            tokio::join!(
                 serve_while_unready(&self.drain, self.timeouts.delay),
                 withdrawn
             );
-            // What the Service shows is more current than the configuration.
-            if !has_other_replicas.unwrap_or(!self.timeouts.is_single) {
+            if self.timeouts.is_single {
                 budget = budget.min(SHORT_DRAIN);
                 tokio::spawn(close_streams_after(budget, self.drain.clone()));
             }

@@ -21,6 +21,8 @@ use super::rules::summary;
 use crate::bootstrap::{preflight, state_dir};
 use crate::control;
 
+pub(super) use manifests::recorded_user;
+
 /// Validate a configuration file, its rules and every file they name.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct CheckArgs {

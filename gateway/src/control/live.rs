@@ -1,15 +1,15 @@
 //! Derives from the configuration what [`crate::live`] checks, and starts those checks.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use futures_util::future::join_all;
 use sluice_config::{GatewayConfig, RuleSet, Sourced, UpstreamCluster};
+use sluice_core::net::Networks;
 use sluice_core::runtime::clock;
 use sluice_core::shell::shell_word;
 use sluice_policy::authn::{Authenticator, ClientCas};
 use sluice_proxy::upstream::{Cluster, ClusterSpec, DiscoverySpec, IdentityMode, UpstreamError};
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::assemble::Assembler;
@@ -26,7 +26,7 @@ use crate::live::control_plane::{Source, Sources};
 use crate::live::rights::{self, Role};
 use crate::live::status::{Status, Statuses};
 use crate::live::{self, Finding, Needs, PodEntry, Report, identity};
-use crate::publish::{Advertised, LEASE};
+use crate::publish::{Setup, manifest};
 
 /// Why a cluster's requirements or RBAC objects cannot be determined.
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +60,7 @@ pub(super) struct Checks {
     pub(super) monitors: Vec<Monitor>,
     probers: Vec<CaProber>,
     limit_followers: Vec<LimitFollower>,
-    pub(super) serves_pods: Arc<AtomicBool>,
+    pub(super) pod_setup: watch::Sender<Setup>,
     pub(super) statuses: Arc<Statuses>,
 }
 
@@ -171,7 +171,7 @@ impl Checks {
                 Arc::clone(&authenticator),
                 Box::new(ClusterKeys(cluster)),
                 Arc::clone(&needs),
-                Arc::clone(&self.serves_pods),
+                self.pod_setup.clone(),
                 Arc::clone(&status),
             );
             let task = AbortOnDropHandle::new(tokio::spawn(monitoring));
@@ -313,8 +313,8 @@ pub(crate) async fn ask_for_user(spec: &ClusterSpec) -> Result<Option<String>, C
 
 fn needs(config: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamCluster) -> Needs {
     let plan = lower_cluster(cluster, None);
-    let service = config.kubernetes_service.as_ref();
-    let is_published = service.is_some_and(|it| *it.cluster == plan.name);
+    let clients = &cluster.spec.clients;
+    let balancers = config.listen.proxy_protocol_from.iter();
     let file = shell_word(config.file());
     let admission = super::guards::admission_policy(rules, &plan.name, &file);
     let mut caches = rules.caches.iter();
@@ -334,26 +334,14 @@ fn needs(config: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamClu
         cache: fitted_cache(config, rules, &plan.name),
         state_dir: config.state_dir.as_ref().map(|dir| dir.as_path().into()),
         certificates: of_cluster(cluster),
-        pods: is_published.then(|| PodEntry {
+        pods: plan.is_default.then(|| PodEntry {
             certificate: file_or_inline(&config.listen.tls.cert_file),
-            is_default: plan.is_default,
-            hosts: plan.hosts,
-            address: advertised(config, None),
+            accepts_tokens: clients.token_review.is_some() || clients.service_accounts.is_some(),
+            balancers: Networks::new(balancers.map(|network| network.get())),
+            manifest: config.file().with_file_name(manifest::FILE),
         }),
         print_rbac: format!("sluice check --config {file} --print-rbac {}", plan.name),
         spec: plan.upstream,
-    }
-}
-
-/// What the replica publishes. `bound` is the listener's address, once it is open.
-pub(crate) fn advertised(config: &GatewayConfig, bound: Option<SocketAddr>) -> Advertised {
-    let service = config.kubernetes_service.as_ref();
-    let given = service.and_then(|service| service.advertise_address.as_ref());
-    let listener = bound.unwrap_or(config.listen.address.get());
-    let is_dual_stack = bound.is_none() && config.listen.address.is_port_only();
-    Advertised {
-        address: given.map_or(listener, |address| address.get()),
-        accepts_ipv6: is_dual_stack || listener.is_ipv6(),
     }
 }
 
@@ -365,11 +353,6 @@ pub(crate) fn roles(
 ) -> Vec<Role> {
     let plan = lower_cluster(cluster, None);
     let mut roles = roles_of_rules(rules, cluster, &plan.upstream);
-    let service = config.kubernetes_service.as_ref();
-    if let Some(service) = service.filter(|service| *service.cluster == plan.name) {
-        roles.extend([Role::service(LEASE), Role::ipv6_service()]);
-        roles.extend(service.write_endpoints.then(Role::service_endpoints));
-    }
     if let Some(shared) = config.shared_guard_state.lease()
         && !lower_guards(rules, &plan.name).is_empty()
     {

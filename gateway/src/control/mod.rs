@@ -327,9 +327,9 @@ impl Control {
         Arc::clone(&self.live_checks.statuses)
     }
 
-    /// True while the live checks show that pods could use this gateway.
-    pub(crate) fn serves_pods(&self) -> Arc<std::sync::atomic::AtomicBool> {
-        Arc::clone(&self.live_checks.serves_pods)
+    /// Whether `pods.yaml` is applied, and pods could use this gateway.
+    pub(crate) fn pod_setup(&self) -> tokio::sync::watch::Receiver<crate::publish::Setup> {
+        self.live_checks.pod_setup.subscribe()
     }
 
     /// The active upstream clusters.

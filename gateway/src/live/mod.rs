@@ -1,7 +1,7 @@
 //! Checks a configuration against the running cluster: for `sluice check --live`, the log and
 //! `/readyz`.
 //!
-//! The checks send only reads and reviews, on separate connections, so nothing in the cluster
+//! The checks send only reads, reviews and dry runs, on separate connections, so nothing in the cluster
 //! changes. Only `kept_claims` writes, in a running gateway.
 //! Each finding names what is wrong and how to fix it.
 
@@ -16,8 +16,10 @@ pub(crate) mod control_plane;
 pub(crate) mod identity;
 mod kept_claims;
 mod monitor;
+pub(crate) mod network_policies;
 mod orphans;
 mod owners;
+mod pods;
 pub(crate) mod probe_coverage;
 mod published_cas;
 mod published_headers;
@@ -34,7 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use sluice_core::net::FileOrInline;
+use sluice_core::net::{FileOrInline, Networks};
 use sluice_core::runtime::clock;
 use sluice_proxy::upstream::{
     Access, Cluster, ClusterSpec, EndpointView, ProbeFailure, ProbeState,
@@ -68,7 +70,7 @@ pub(crate) struct Needs {
     pub(crate) authorizes_locally: bool,
     pub(crate) cache: sluice_cache::Settings,
     pub(crate) state_dir: Option<std::path::PathBuf>,
-    /// Set if the gateway is published in this cluster's `kubernetes` Service.
+    /// Set for the default cluster, which gets the requests of pods.
     pub(crate) pods: Option<PodEntry>,
     /// The command that prints the RBAC objects.
     pub(crate) print_rbac: String,
@@ -79,9 +81,11 @@ pub(crate) struct Needs {
 pub(crate) struct PodEntry {
     /// The listener's certificate, which clients get that connect to an IP address.
     pub(crate) certificate: FileOrInline,
-    pub(crate) is_default: bool,
-    pub(crate) hosts: Vec<String>,
-    pub(crate) address: crate::publish::Advertised,
+    pub(crate) accepts_tokens: bool,
+    /// The hosts that must send a PROXY header.
+    pub(crate) balancers: Networks,
+    /// Where the site's `pods.yaml` is, if it has one.
+    pub(crate) manifest: std::path::PathBuf,
 }
 
 /// Something that is wrong.
@@ -245,8 +249,7 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
     let of_cas = Box::pin(client_cas::check(cluster, needs)).await;
     report.findings.extend(of_cas);
     if let Some(Session { api, user }) = visits.iter().find_map(|it| it.session.as_ref()) {
-        let (of_settings, _) = settings(api, user, needs).await;
-        report.findings.extend(of_settings);
+        report.findings.extend(settings(api, user, needs).await);
         let of_headers = Box::pin(published_headers::check(api, cluster, needs)).await;
         report.findings.extend(of_headers);
         let missing_cas = Box::pin(published_cas::check(api, needs)).await;
@@ -258,8 +261,8 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
             report.findings.extend(orphans);
         }
         if let Some(entry) = &needs.pods {
-            let finding = Box::pin(service::check_address(api, entry, &responding)).await;
-            report.findings.extend(finding);
+            let all = Vec::from_iter(visits.iter().filter_map(Visit::connected));
+            Box::pin(pods::check(&all, entry, &needs.spec, &mut report)).await;
         }
         Box::pin(cache::check(api, needs, &subject, &mut report)).await;
     }
@@ -324,6 +327,12 @@ struct Visit {
     session: Option<Session>,
 }
 
+impl Visit {
+    fn connected(&self) -> Option<(&str, &Api)> {
+        Some((&self.endpoint, &self.session.as_ref()?.api))
+    }
+}
+
 /// A connection on which an apiserver has authenticated the gateway.
 struct Session {
     api: Api,
@@ -370,9 +379,8 @@ async fn visit(cluster: &Cluster, needs: &Needs, endpoint: &Arc<str>) -> Visit {
     visit
 }
 
-/// Checks what all apiservers of a cluster share. Also returns whether pods could use the gateway,
-/// unless a request failed.
-async fn settings(api: &Api, user: &str, needs: &Needs) -> (Vec<Finding>, Option<bool>) {
+/// Checks what all apiservers of a cluster share.
+async fn settings(api: &Api, user: &str, needs: &Needs) -> Vec<Finding> {
     let subject = subject(needs);
     let mut findings = rights::check(api, user, needs, &subject).await;
     let of_parents = Box::pin(published_cas::check_parents(api, needs)).await;
@@ -381,21 +389,5 @@ async fn settings(api: &Api, user: &str, needs: &Needs) -> (Vec<Finding>, Option
         let alternative = "pass tokens on with spec.identity.passTokens";
         findings.push(identity::tokens_in_audit_log(&needs.spec.name, alternative));
     }
-    let Some(entry) = &needs.pods else {
-        return (findings, None);
-    };
-    let serves_pods = match service::check(api, entry, &needs.spec).await {
-        Ok(found) if found.is_empty() => rights::serves_pods(api, &needs.spec).await.ok(),
-        Ok(found) => {
-            findings.extend(found);
-            Some(false)
-        }
-        Err(error) => {
-            let problem = format!("cannot read the Service: {error}");
-            let fix = "grant the permissions for kubernetesService";
-            findings.push(Finding::error(service::SUBJECT, problem, fix));
-            None
-        }
-    };
-    (findings, serves_pods)
+    findings
 }

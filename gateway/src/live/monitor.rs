@@ -12,13 +12,15 @@ use http::StatusCode;
 use sluice_core::runtime::clock;
 use sluice_policy::authn::{Authenticator, KeySource};
 use sluice_proxy::upstream::{Access, Cluster, ProbeFailure, ProbeState};
+use tokio::sync::watch;
 
 use super::status::Status;
 use super::{
     Logged, Needs, Session, admission, certificates, identity, kept_claims, published_cas,
-    published_headers, rights, settings, subject, unusable, visit_all,
+    published_headers, rights, service, settings, subject, unusable, visit_all,
 };
 use crate::direct_api::Api;
+use crate::publish::Setup;
 use crate::snapshot::{RoutingSnapshot, Target};
 
 /// The least time between two rounds.
@@ -40,7 +42,7 @@ struct Monitor {
     authenticator: Arc<Authenticator>,
     account_keys: Box<dyn KeySource>,
     needs: Arc<Needs>,
-    serves_pods: Arc<AtomicBool>,
+    service: service::Follower,
     status: Arc<Status>,
     /// The last conclusive result of each endpoint that is up.
     access: HashMap<Arc<str>, Access>,
@@ -54,13 +56,13 @@ struct Monitor {
     cas_checked: Instant,
 }
 
-/// Runs until it is dropped. If the cluster has [`Needs::pods`], it keeps `serves_pods` current.
+/// Runs until it is dropped. If the cluster has [`Needs::pods`], it keeps `setup` current.
 pub(crate) async fn monitor(
     cluster: Arc<Cluster>,
     authenticator: Arc<Authenticator>,
     account_keys: Box<dyn KeySource>,
     needs: Arc<Needs>,
-    serves_pods: Arc<AtomicBool>,
+    setup: watch::Sender<Setup>,
     status: Arc<Status>,
 ) {
     let monitor = Monitor {
@@ -68,7 +70,7 @@ pub(crate) async fn monitor(
         authenticator,
         account_keys,
         needs: Arc::clone(&needs),
-        serves_pods,
+        service: service::Follower::new(setup),
         status: Arc::clone(&status),
         access: HashMap::new(),
         settings_due: clock::now(),
@@ -121,6 +123,7 @@ impl Monitor {
             &self.of_endpoints,
             &self.of_settings,
             &self.of_admission,
+            &self.service.logged,
         ];
         let errors = all
             .iter()
@@ -206,6 +209,8 @@ impl Monitor {
             self.settings_due = clock::now();
             self.settings_retry = REJECTED_EVERY;
         }
+        let reviews_tokens = !self.status.cannot_review_tokens.load(Ordering::Relaxed);
+        Box::pin(self.service.round(api, &self.needs, reviews_tokens)).await;
         if clock::now() >= self.settings_due {
             self.check_settings(api, user).await;
         }
@@ -228,15 +233,8 @@ impl Monitor {
     /// Checks what all apiservers share, and schedules the next check. While there are errors, it is
     /// retried with a growing pause.
     async fn check_settings(&mut self, api: &Api, user: &str) {
-        let (findings, serves_pods) = settings(api, user, &self.needs).await;
-        let mut is_well = !findings.iter().any(|it| it.is_error);
-        if self.needs.pods.is_some() {
-            // A request that fails under load must not take a working replica out of the Service.
-            if let Some(serves_pods) = serves_pods {
-                self.serves_pods.store(serves_pods, Ordering::Relaxed);
-            }
-            is_well &= serves_pods == Some(true);
-        }
+        let findings = settings(api, user, &self.needs).await;
+        let is_well = !findings.iter().any(|it| it.is_error);
         let pause = if is_well {
             SETTINGS_EVERY
         } else {

@@ -8,11 +8,10 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use sluice_kube::{Attributes, Error};
-use sluice_proxy::upstream::{ClusterSpec, IdentityMode};
 
 use super::{Finding, Needs};
 use crate::direct_api::Api;
-use crate::publish::is_service_ipv6;
+use crate::publish::manifest;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 const AUTHENTICATION: &str = "authentication.k8s.io";
@@ -24,7 +23,6 @@ const IMPERSONATED: [&str; 2] = [
 ];
 
 const AUTOMATIC_CACHE: &str = "sluice-cache-automatic";
-const IPV6_SERVICE: &str = "sluice-service-ipv6";
 
 /// The user whose bindings have no suffix.
 const USUAL_USER: &str = "sluice-gateway";
@@ -281,31 +279,6 @@ impl Role {
         Role::new("sluice-discovery", "discovering apiservers", vec![slice]).within("default")
     }
 
-    /// `lease` holds the replicas' heartbeats.
-    pub(crate) fn service(lease: &'static str) -> Self {
-        let verbs = &["get", "create", "patch"];
-        let rules = vec![
-            named(&["get"], "", "services", "kubernetes"),
-            named(verbs, "discovery.k8s.io", "endpointslices", "kubernetes"),
-            named(&["create", "patch"], "coordination.k8s.io", "leases", lease),
-        ];
-        Role::new("sluice-service", "kubernetesService", rules).within("default")
-    }
-
-    /// The last apiserver to stop leaves an IPv4 slice, whose type cannot be changed.
-    pub(crate) fn ipv6_service() -> Self {
-        let verbs = &["delete"];
-        let slice = named(verbs, "discovery.k8s.io", "endpointslices", "kubernetes");
-        Role::new(IPV6_SERVICE, "kubernetesService on IPv6", vec![slice]).within("default")
-    }
-
-    pub(crate) fn service_endpoints() -> Self {
-        let verbs = &["get", "create", "patch"];
-        let rules = vec![named(verbs, "", "endpoints", "kubernetes")];
-        let purpose = "kubernetesService.writeEndpoints";
-        Role::new("sluice-service-endpoints", purpose, rules).within("default")
-    }
-
     /// Each permission in words, and as an access review describes it.
     fn reviews(&self) -> Vec<(String, Attributes<'_>)> {
         let mut reviews = Vec::new();
@@ -445,8 +418,7 @@ impl fmt::Display for Right {
 /// The permissions whose absence is an error in any cluster.
 pub(crate) fn required(roles: &[Role]) -> BTreeSet<Right> {
     let mut rights = BTreeSet::new();
-    let is_required = |role: &&Role| role.is_required && role.name != IPV6_SERVICE;
-    for role in roles.iter().filter(is_required) {
+    for role in roles.iter().filter(|role| role.is_required) {
         for rule in &role.rules {
             for resource in rule.reviewed_resources() {
                 rights.extend(rule.verbs.iter().map(|verb| Right {
@@ -487,9 +459,6 @@ pub(super) async fn check(api: &Api, user: &str, needs: &Needs, subject: &str) -
                 break;
             }
         };
-        if role.name == IPV6_SERVICE && matches!(is_service_ipv6(api).await, Ok(false)) {
-            continue;
-        }
         let purpose = role.purpose;
         findings.push(Finding {
             is_error: role.is_required,
@@ -507,16 +476,33 @@ pub(super) async fn may_review_tokens(api: &Api) -> Result<bool, Error> {
     api.client().allows_self(&action).await
 }
 
-/// Whether the gateway may authenticate the requests of pods, and forward them.
-pub(super) async fn serves_pods(api: &Api, spec: &ClusterSpec) -> Result<bool, Error> {
-    let mut roles = vec![Role::gateway(&spec.health.path)];
-    roles.extend((spec.identity == IdentityMode::Impersonate).then(Role::impersonation));
-    for role in &roles {
-        if !missing(api, role).await?.is_empty() {
-            return Ok(false);
-        }
-    }
-    Ok(true)
+/// The roles and bindings of `pods.yaml`. The right to write comes last, because the gateway takes it
+/// as the sign that the file is applied.
+pub(crate) fn pod_rights(user: &str) -> Vec<Value> {
+    let group = "admissionregistration.k8s.io";
+    let checks = vec![
+        named(
+            &["get"],
+            group,
+            "mutatingwebhookconfigurations",
+            manifest::NAME,
+        ),
+        rule(&["list"], "networking.k8s.io", "networkpolicies"),
+        rule(&["list"], "", "nodes"),
+    ];
+    let writes = vec![
+        named(&["get"], "", "services", "kubernetes"),
+        named(&["get"], "", "endpoints", "kubernetes"),
+        named(
+            &["get", "update"],
+            "discovery.k8s.io",
+            "endpointslices",
+            "kubernetes",
+        ),
+    ];
+    let role = |rules| Role::new(manifest::NAME, "moving the pods", rules);
+    let roles = [role(checks), role(writes).within("default")];
+    Vec::from_iter(roles.iter().flat_map(|role| role.objects(user)))
 }
 
 /// API Priority and Fairness sees the impersonated user, so this matches only the gateway's own calls.

@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use parking_lot::Mutex;
 
 use super::Finding;
+use crate::publish::Listing;
 
 /// The results for one cluster.
 #[derive(Default)]
@@ -24,7 +25,9 @@ pub(crate) struct Status {
     pub(crate) missing_cas: Mutex<Vec<Finding>>,
     /// The endpoints that work only as long as their open connections last.
     pub(crate) connect_failures: Mutex<Vec<Finding>>,
-    /// Why this replica, although ready, cannot publish itself in the `kubernetes` Service.
+    /// What the `kubernetes` Service lists.
+    pub(crate) service: Mutex<Listing>,
+    /// Why this replica, although it can serve, cannot publish itself in the `kubernetes` Service.
     pub(crate) unpublished: Mutex<Option<Finding>>,
     /// The gateway may not create TokenReviews.
     pub(crate) cannot_review_tokens: AtomicBool,

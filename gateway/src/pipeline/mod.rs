@@ -40,6 +40,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures_util::FutureExt as _;
 use futures_util::future::{Either, ready};
 use http::Request;
 use http::header::USER_AGENT;
@@ -54,6 +55,7 @@ use sluice_observe::telemetry::{RequestMetrics, Traces};
 use sluice_proxy::listener::{Handler, compress_watch};
 use tower::{ServiceBuilder, ServiceExt as _, service_fn};
 
+use crate::publish::Webhook;
 use crate::serving::Serving;
 use crate::snapshot::{Route, RoutingSnapshot};
 use bin::Saving;
@@ -123,11 +125,20 @@ impl Gateway {
     /// The handler for a listener.
     #[must_use]
     pub fn handler(self: Arc<Self>) -> Handler {
+        self.handler_with(None)
+    }
+
+    /// The same, with the webhook of the `kubernetes` Service, whose calls pass no stage.
+    pub(crate) fn handler_with(self: Arc<Self>, webhook: Option<Arc<Webhook>>) -> Handler {
         let stack = self.stack();
         Handler::new(service_fn(move |mut request: Request<Body>| {
+            if let Some(webhook) = webhook.as_ref().filter(|_| Webhook::is_call(&request)) {
+                let webhook = Arc::clone(webhook);
+                return Either::Left(async move { Ok(webhook.serve(request).await) }.boxed());
+            }
             let Some(connection) = request.extensions_mut().remove::<Arc<Connection>>() else {
                 let refusal = Refusal::bad_request(Stage::Request, "the connection is unknown");
-                return Either::Left(ready(Ok(refusal.into_response(request.headers()))));
+                return Either::Left(ready(Ok(refusal.into_response(request.headers()))).boxed());
             };
             let mut arrival = self.begin(request, connection);
             let gateway = Arc::clone(&self);

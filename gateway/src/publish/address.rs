@@ -3,53 +3,23 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use sluice_kube::Path;
-
-use super::{PublishError, Slice};
-use crate::direct_api::{Api, text};
-
-pub(crate) const SERVICE: &str = "/api/v1/namespaces/default/services/kubernetes";
-
-/// The configured address of a replica, which may be a wildcard.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) struct Advertised {
-    pub(crate) address: SocketAddr,
-    pub(crate) accepts_ipv6: bool,
-}
-
-impl Advertised {
-    /// The address in the Service's IP family. A wildcard stands for the local address that reaches
-    /// an apiserver at `urls`, or else an endpoint of the Service, or else the `previous` result.
-    pub(crate) async fn resolve(
-        self,
-        api: &Api,
-        urls: &[impl AsRef<str> + Sync],
-        previous: Option<SocketAddr>,
-    ) -> Result<SocketAddr, PublishError> {
-        let is_ipv6 = is_service_ipv6(api).await?;
-        let fits = |address: &SocketAddr| address.is_ipv6() == is_ipv6;
-        if !self.address.ip().is_unspecified() || (is_ipv6 && !self.accepts_ipv6) {
-            let address = Some(self.address).filter(|own| fits(own) && !own.ip().is_unspecified());
-            return address.ok_or(PublishError::WrongFamily(self.address));
-        }
-        let port = self.address.port();
-        let source = |remote| Some(SocketAddr::new(source_address(remote)?, port));
-        for url in urls {
-            let remotes = lookup(url.as_ref()).await.unwrap_or_default();
-            if let Some(own) = remotes.into_iter().filter(fits).find_map(source) {
-                return Ok(own);
-            }
-        }
-        let remotes = Slice::read(api).await?.listed.into_iter().chain(previous);
-        let own = remotes.filter(fits).find_map(source);
-        own.ok_or(PublishError::NoAddress)
+/// The local addresses from which the apiservers at `urls` are reached, in any IP family.
+pub(super) async fn local_addresses(urls: &[impl AsRef<str> + Sync]) -> Vec<IpAddr> {
+    let mut found = Vec::new();
+    for url in urls {
+        let remotes = lookup(url.as_ref()).await.unwrap_or_default();
+        found.extend(remotes.into_iter().filter_map(source_address));
     }
+    found
 }
 
-/// Whether the primary IP family of the Service is IPv6.
-pub(crate) async fn is_service_ipv6(api: &Api) -> Result<bool, sluice_kube::Error> {
-    let service = api.client().get(Path::fixed(SERVICE)).await?;
-    Ok(text(&service, "/spec/clusterIP").contains(':'))
+/// Whether pods could reach `ip`. An apiserver rejects a slice with some of the other addresses.
+pub(super) fn is_routable(ip: IpAddr) -> bool {
+    let is_link_local = match ip {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    };
+    !(is_link_local || ip.is_loopback() || ip.is_unspecified() || ip.is_multicast())
 }
 
 /// The local address from which `url` is reached, unless that is loopback.
@@ -74,7 +44,6 @@ pub(crate) fn source_address(remote: SocketAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(remote).ok()?;
     let ip = socket.local_addr().ok()?.ip();
-    // A host's own name can resolve to a link-local address, which no EndpointSlice accepts.
-    let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-    (!ip.is_loopback() && !is_link_local).then_some(ip)
+    // A host's own name can resolve to a loopback or link-local address.
+    is_routable(ip).then_some(ip)
 }

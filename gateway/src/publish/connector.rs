@@ -1,8 +1,8 @@
-//! Connects a publishing task to the apiservers in turn.
+//! Connects the publisher to the apiservers in turn.
 
 use sluice_proxy::upstream::Cluster;
 
-use super::{PublishError, TIMEOUT};
+use super::PublishError;
 use crate::direct_api::Api;
 
 #[derive(Default)]
@@ -19,15 +19,13 @@ impl Connector {
             return Ok(api);
         }
         let mut endpoints = cluster.usable_endpoints();
-        // Without its heartbeats, the others would remove a replica that still serves.
+        // An apiserver that fails its own health check may still serve.
         if endpoints.is_empty() && cluster.has_degraded_endpoint() {
             endpoints = cluster.endpoints_to_check();
         }
         self.attempts = self.attempts.wrapping_add(1);
         let endpoint = endpoints.get(self.attempts % endpoints.len().max(1));
-        let mut api = Api::connect(cluster, endpoint.ok_or(PublishError::NoApiserver)?).await?;
-        api.limits.timeout = TIMEOUT;
-        Ok(api)
+        Ok(Api::connect(cluster, endpoint.ok_or(PublishError::NoApiserver)?).await?)
     }
 
     /// Unless this is called, the next connection goes to another apiserver.

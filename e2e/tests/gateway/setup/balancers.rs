@@ -5,10 +5,10 @@ use std::process::Command;
 
 use serde_json::json;
 use sluice_e2e::namespace::in_namespace;
-use sluice_e2e::process::Process;
+use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::sluice::binary;
 
-use super::nodes::contains;
+use super::nodes::{LIMIT, contains};
 use super::plane::K3sLikeCluster;
 
 const INIT: &str = "init --ca-cert cluster-ca.crt --ca-key cluster-ca.key \
@@ -97,16 +97,26 @@ async fn a_node_is_no_balancer_for_a_published_service(plane: &K3sLikeCluster) {
         .once("POST", "/api/v1/nodes", node.to_string());
     assert_eq!(created.await.unwrap().status, 201);
     plane.sluice(&format!("{INIT} --out published --balancer 10.0.0.7"), 0);
-    let config = plane
-        .read("published/sluice.yaml")
-        .replace("# kubernetesService", "kubernetesService");
-    fs::write(plane.path("published/sluice.yaml"), config).unwrap();
-    for options in ["--out new --publish-service", "--out published --renew"] {
-        let printed = plane.sluice(&format!("{INIT} {options} --balancer 10.0.0.8"), 1);
-        contains(&printed, &[r#"10.0.0.8 is the node "worker""#]);
-    }
-    plane.sluice(
-        &format!("{INIT} --out published --renew --balancer 10.0.0.9"),
-        0,
+    assert!(!plane.path("published/pods.yaml").exists(), "this is k3s");
+    // A renewal keeps a file current that is there.
+    fs::write(plane.path("published/pods.yaml"), "").unwrap();
+    let renew = format!("{INIT} --out published --renew --balancer 10.0.0.8");
+    contains(
+        &plane.sluice(&renew, 0),
+        &["kubectl apply -f published/pods.yaml"],
     );
+    let objects = plane.read("published/pods.yaml");
+    plane.kubectl.ok_with(&["apply", "-f", "-"], &objects);
+    let errors = [
+        r#"the node "worker" is in listen.proxyProtocolFrom"#,
+        "k3s and RKE2",
+        "remove --endpoint-reconciler-type=none",
+    ];
+    // The apiserver takes a moment to load the new rights.
+    eventually("the findings", LIMIT, || async {
+        let report = plane.check("published", 1).await;
+        let is_complete = errors.iter().all(|error| report.contains(error));
+        is_complete.then_some(()).ok_or(report)
+    })
+    .await;
 }

@@ -22,12 +22,12 @@ pub(super) fn init_loses_nothing(nodes: &Nodes, init: &str) {
     for (old, new, error) in [
         ("ca.key", "other.key", "is not the key of ca.crt"),
         (" ca.", " other.", "must be in their --client-ca-file"),
-        (":8443", "127.0.0.1:8443", "pods cannot reach"),
+        (":8443", "127.0.0.1:8443", "does not work on every replica"),
     ] {
         contains(&nodes.sluice(&forced.replace(old, new), 1), &[error]);
     }
     assert_eq!(nodes.read("site/tls/gateway.key"), key);
-    assert_eq!(fs::read_dir(nodes.path("site")).unwrap().count(), 9);
+    assert_eq!(fs::read_dir(nodes.path("site")).unwrap().count(), 11);
 }
 
 /// Copies a site, changes it, and returns the report of the failing check.

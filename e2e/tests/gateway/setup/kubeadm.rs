@@ -1,7 +1,6 @@
 //! The three commands on a kubeadm cluster, and pods that then use the gateways.
 
 use std::fs;
-use std::time::Instant;
 
 use serde_json::json;
 use sluice_e2e::client::Client;
@@ -10,12 +9,13 @@ use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::robust::replicas::in_namespace;
 
 use super::findings;
-use super::nodes::{CLUSTER_IP, Families, LIMIT, NODES, Nodes, SLICES, contains, until_status};
+use super::nodes::{CLUSTER_IP, Families, LIMIT, NODES, Nodes, contains, until_status};
 
-const PAGE: &str = include_str!("../../../../docs/in-cluster-clients.md");
-const NO_RECONCILER: &str = "--endpoint-reconciler-type=none";
 const INIT: &str = "init --kubeconfig admin.conf --ca-cert ca.crt --ca-key ca.key --listen :8443 \
-                    --admin-listen :9443 --identity impersonate --publish-service --out site";
+                    --admin-listen :9443 --identity impersonate --out site";
+
+const APPLY: [&str; 3] = ["apply", "-f", "-"];
+const UNREACHED: &str = "it reaches the webhook of no replica";
 
 const RULE: &str = "\
 apiVersion: sluice.io/v1alpha1
@@ -35,59 +35,37 @@ async fn three_commands_protect_a_kubeadm_cluster() {
     if !in_namespace() {
         return;
     }
-    let nodes = Nodes::start(Families::V4, &[NO_RECONCILER]).await;
-    // As the apiservers published it before they got that flag; the next test has the restarts.
-    let endpoints = NODES.map(|it| json!({"addresses": [it]}));
-    let slice = json!({
-        "metadata": {"name": "kubernetes", "labels": {"kubernetes.io/service-name": "kubernetes"}},
-        "addressType": "IPv4", "endpoints": endpoints, "ports": [{"name": "https", "port": 6443}],
-    });
-    nodes.create(SLICES, &slice).await;
+    let nodes = Nodes::start(Families::V4, &[]).await;
     init(&nodes).await;
-    findings::init_loses_nothing(&nodes, INIT);
-    defaults_fit_kubeadm(&nodes);
+    findings::init_loses_nothing(&nodes, &format!("{INIT} --replica {}", NODES[0]));
 
     let mut first = run(&nodes, 0);
     a_gateway_without_permissions_is_not_ready(&nodes).await;
     grant(&nodes).await;
     until_status(&admin(&nodes, 0), "/readyz", 200).await;
-    let mut second = run(&nodes, 1);
+    a_network_policy_is_named(&nodes).await;
+    nodes.until_endpoints(&[0, 1], 6443).await;
+    until_gauges(&nodes, 0, 0).await;
+
+    nodes.kubectl.ok_with(&APPLY, &nodes.read("site/pods.yaml"));
+    let second = run(&nodes, 1);
     nodes.until_endpoints(&[0, 1], 8443).await;
-    the_endpoints_object_is_kept(&nodes).await;
-    a_slice_of_the_other_family_is_replaced(&nodes).await;
+    until_gauges(&nodes, 1, 2).await;
     let token = token(&nodes);
     for address in nodes.endpoints().await {
         a_pod_is_limited(&nodes, &address, &token).await;
     }
-
-    first.kill();
-    let killed = Instant::now();
-    nodes.until_endpoints(&[1], 8443).await;
-    println!("a killed replica was removed after {:?}", killed.elapsed());
-    pods_work(&nodes, &token).await;
-    // With one subset, an apiserver that takes the Service back would keep the gateways' port.
-    let object = nodes.until_objects_agree().await;
-    assert_eq!(object["subsets"].as_array().unwrap().len(), 2, "{object}");
-
-    // The EndpointSlice does not depend on the Endpoints object.
-    nodes
-        .kubectl
-        .ok(&["delete", "role", "sluice-service-endpoints"]);
-    use_only_the_local_apiserver(&nodes);
-    first = run(&nodes, 0);
-    nodes.until_endpoints(&[0, 1], 8443).await;
-    until_logged(&nodes, 1, "cannot update the Endpoints object").await;
-    grant(&nodes).await;
-    nodes.until_objects_agree().await;
+    defaults_fit_kubeadm(&nodes);
+    every_apiserver_is_discovered_and_tried(&nodes).await;
     findings::check_names_each_mistake(&nodes).await;
+
     second.signal(rustix::process::Signal::TERM);
-    nodes.until_endpoints(&[0], 8443).await;
     until_logged(&nodes, 1, "withdrew from the kubernetes Service").await;
-    pods_work(&nodes, &token).await;
-    first.signal(rustix::process::Signal::TERM);
-    until_logged(&nodes, 0, "this was the last replica").await;
     assert_eq!(nodes.endpoints().await, [format!("{}:8443", NODES[0])]);
-    second.kill();
+    first.kill();
+    nodes.until_endpoints(&[0, 1], 6443).await;
+    pods_work(&nodes, &token).await;
+    contains(&nodes.sluice(findings::CHECK, 1), &[UNREACHED]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -119,116 +97,118 @@ async fn move_and_return(families: Families) {
         return;
     }
     let mut nodes = Nodes::start(families, &[]).await;
-    nodes.until_endpoints(&[0, 1], 6443).await;
     init(&nodes).await;
     grant(&nodes).await;
     let token = token(&nodes);
     let gateways = [run(&nodes, 0), run(&nodes, 1)];
-    until_logged(&nodes, 0, NO_RECONCILER).await;
-    until_published(&nodes, true).await;
-    for n in 0..2 {
-        pods_work(&nodes, &token).await;
-        nodes.restart_apiserver(n, &[NO_RECONCILER]).await;
-    }
+    let objects = nodes.read("site/pods.yaml");
+    nodes.kubectl.ok_with(&APPLY, &objects);
     nodes.until_endpoints(&[0, 1], 8443).await;
-    pods_work(&nodes, &token).await;
-    until_published(&nodes, true).await;
-    a_slice_of_the_other_family_is_replaced(&nodes).await;
-
-    drop(gateways);
-    break_the_slice(&nodes);
-    replace_slice(&nodes, families.node(0));
-    nodes.until_endpoints(&[0], 6443).await;
-    pods_work(&nodes, &token).await;
-    let gateway = run(&nodes, 1);
-    nodes.until_endpoints(&[1], 8443).await;
-
     for n in 0..2 {
         nodes.restart_apiserver(n, &[]).await;
+        nodes.until_endpoints(&[0, 1], 8443).await;
     }
-    nodes.until_endpoints(&[1], 8443).await;
-    nodes.until_objects_agree().await;
-    drop(gateway);
-    nodes.until_endpoints(&[0, 1], 6443).await;
-    nodes.until_objects_agree().await;
     pods_work(&nodes, &token).await;
-    let path = format!("{SLICES}/kubernetes");
-    let slice = nodes.direct(0).once("GET", &path, "").await.unwrap().json();
-    let labels = json!({"kubernetes.io/service-name": "kubernetes"});
-    assert_eq!(slice["metadata"]["labels"], labels);
+    an_apiserver_that_cannot_reach_the_webhooks_is_named(&nodes).await;
+
+    drop(gateways);
+    nodes.until_endpoints(&[0, 1], 6443).await;
+    pods_work(&nodes, &token).await;
+    let _gateway = run(&nodes, 0);
+    nodes.until_endpoints(&[0], 8443).await;
+    until_gauges(&nodes, 1, 1).await;
+
+    nodes.kubectl.ok_with(&["delete", "-f", "-"], &objects);
+    nodes.until_endpoints(&[0, 1], 6443).await;
+    until_gauges(&nodes, 0, 0).await;
+    pods_work(&nodes, &token).await;
 }
 
-/// Runs the manual's emergency command.
-fn replace_slice(nodes: &Nodes, address: &str) {
-    let (before, after) = PAGE.split_once(" <<EOF\n").unwrap();
-    let command = Vec::from_iter(before.lines().next_back().unwrap().split(' ').skip(1));
-    let mut slice = after
-        .split_once("EOF")
-        .unwrap()
-        .0
-        .replace("10.0.0.1", address);
-    if address.contains(':') {
-        slice = slice.replace("IPv4", "IPv6");
-    }
-    nodes.kubectl.ok_with(&command, &slice);
-}
-
-fn break_the_slice(nodes: &Nodes) {
-    let other = if nodes.families.is_ipv6() {
-        Families::V4
+async fn an_apiserver_that_cannot_reach_the_webhooks_is_named(nodes: &Nodes) {
+    let family = if nodes.families.is_ipv6() { "-6" } else { "-4" };
+    // A node with a name is reached in either family.
+    let families = if nodes.families.is_dual() {
+        &["-4", "-6"][..]
     } else {
-        Families::V6
+        &[family]
     };
-    replace_slice(nodes, other.node(0));
-}
-
-/// Waits until the status and the metrics of both replicas say so.
-async fn until_published(nodes: &Nodes, is_published: bool) {
-    let value = u8::from(!is_published);
-    let series = format!(r#"sluice_service_unpublished{{cluster="kubernetes"}} {value}"#);
-    for n in 0..2 {
-        let get = async |path| {
-            let response = admin(nodes, n).once("GET", path, "").await.unwrap();
-            String::from_utf8_lossy(&response.body).into_owned()
-        };
-        eventually(&series, LIMIT, || async {
-            let status = get("/admin/v1/status").await;
-            let agrees = status.contains("cannot publish itself") != is_published
-                && get("/metrics").await.contains(&series);
-            agrees.then_some(()).ok_or(status)
-        })
-        .await;
-    }
-}
-
-async fn a_slice_of_the_other_family_is_replaced(nodes: &Nodes) {
-    let is_ipv6 = nodes.families.is_ipv6();
-    nodes.kubectl.ok(&["delete", "role", "sluice-service-ipv6"]);
-    let report = nodes.sluice(findings::CHECK, is_ipv6.into());
-    assert_eq!(
-        report.contains("delete endpointslices"),
-        is_ipv6,
-        "{report}"
+    let block = |verb: &str| {
+        for family in families {
+            nodes.ip(1, &format!("{family} rule {verb} dport 8443 prohibit"));
+        }
+    };
+    block("add");
+    let report = nodes.sluice(findings::CHECK, 1);
+    contains(
+        &report,
+        &["it does not reach the webhook of", "sends pods to"],
     );
-    // Otherwise a replica could create the slice in the middle of the replacement.
-    nodes.kubectl.ok(&["delete", "role", "sluice-service"]);
-    until_published(nodes, false).await;
-    break_the_slice(nodes);
-    grant(nodes).await;
-    nodes.until_endpoints(&[0, 1], 8443).await;
-    until_published(nodes, true).await;
+    block("delete");
+}
 
-    let other = if is_ipv6 { "0.0.0.0" } else { "[fd00:77::10]" };
-    let config = nodes
-        .read("site/sluice.yaml")
-        .replace(":8443", &format!("{other}:8443"));
-    fs::write(nodes.path("site/other.yaml"), config).unwrap();
-    let report = nodes.sluice("check --config site/other.yaml --live", 1);
-    contains(&report, &["is not in the Service's IP family"]);
+/// Waits until the first replica reports these values.
+async fn until_gauges(nodes: &Nodes, applied: u8, gateways: u8) {
+    let wanted = [
+        ("applied", applied),
+        ("gateways", gateways),
+        ("unpublished", 0),
+    ];
+    let wanted = wanted
+        .map(|(name, value)| format!("sluice_service_{name}{{cluster=\"kubernetes\"}} {value}"));
+    eventually(&wanted.join(", "), LIMIT, || async {
+        let response = admin(nodes, 0).once("GET", "/metrics", "").await;
+        let body = response.map_err(|error| error.to_string())?.body;
+        let metrics = String::from_utf8_lossy(&body);
+        let found = Vec::from_iter(
+            metrics
+                .lines()
+                .filter(|line| line.starts_with("sluice_service_")),
+        );
+        let agrees = wanted.iter().all(|series| found.contains(&series.as_str()));
+        agrees.then_some(()).ok_or(found.join("\n"))
+    })
+    .await;
+}
+
+async fn a_network_policy_is_named(nodes: &Nodes) {
+    for (name, ports) in [
+        ("narrow", json!([{"port": 6443}])),
+        ("wide", json!([{"port": 6443}, {"port": 8443}])),
+    ] {
+        let spec =
+            json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [{"ports": ports}]});
+        let policy = json!({"metadata": {"name": name}, "spec": spec});
+        let policies = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies";
+        nodes.create(policies, &policy).await;
+    }
+    let report = nodes.sluice(findings::CHECK, 0);
+    contains(&report, &["the NetworkPolicy default/narrow lets pods"]);
+    assert!(!report.contains("default/wide"), "{report}");
+}
+
+/// The slice lists gateways, and the rules name only one apiserver.
+async fn every_apiserver_is_discovered_and_tried(nodes: &Nodes) {
+    nodes.copy("site", "one");
+    let cluster = nodes.read("one/rules/cluster.yaml");
+    let lines = cluster.split_inclusive('\n');
+    let cluster = String::from_iter(lines.filter(|line| !line.contains(NODES[1])));
+    fs::write(nodes.path("one/rules/cluster.yaml"), cluster).unwrap();
+    let [first, second] = NODES;
+    let line = format!("https://{second}:6443 sends pods to {first}:8443, {second}:8443");
+    eventually(&line, LIMIT, || async {
+        let output = nodes
+            .command(0, "check --config one/sluice.yaml --live")
+            .output()
+            .unwrap();
+        let is_tried = String::from_utf8_lossy(&output.stdout).contains(&line);
+        is_tried.then_some(()).ok_or(format!("{output:?}"))
+    })
+    .await;
 }
 
 /// Runs the first command, and gives each node its copy.
 async fn init(nodes: &Nodes) {
+    nodes.until_endpoints(&[0, 1], 6443).await;
     let admin = nodes
         .ca
         .issue("other-admin", &["kubeadm:cluster-admins"], &[]);
@@ -248,6 +228,7 @@ async fn init(nodes: &Nodes) {
         hosts = ["node-0", "node-1"];
         init.extend(hosts.map(|host| format!(" --apiserver https://{host}:6443")));
     }
+    init += &format!(" --replica {}", hosts.join(","));
     nodes.sluice(&init, 0);
     let cluster = nodes.read("site/rules/cluster.yaml");
     contains(&cluster, &hosts);
@@ -258,22 +239,6 @@ async fn init(nodes: &Nodes) {
     fs::write(nodes.path("site/rules/limits.yaml"), RULE).unwrap();
     nodes.copy("site", "site-0");
     nodes.copy("site", "site-1");
-}
-
-async fn the_endpoints_object_is_kept(nodes: &Nodes) {
-    let object = nodes.until_objects_agree().await;
-    let all = NODES.map(|it| json!({"ip": it}));
-    assert_eq!(object["subsets"][0]["addresses"], json!(all));
-    let label = "endpointslice.kubernetes.io/skip-mirror";
-    nodes
-        .kubectl
-        .ok(&["label", "endpoints/kubernetes", &format!("{label}-")]);
-    eventually("the label", LIMIT, || async {
-        let object = nodes.until_objects_agree().await;
-        let is_set = object["metadata"]["labels"][label] == "true";
-        is_set.then_some(()).ok_or(object.to_string())
-    })
-    .await;
 }
 
 fn defaults_fit_kubeadm(nodes: &Nodes) {
@@ -295,7 +260,7 @@ fn defaults_fit_kubeadm(nodes: &Nodes) {
 /// Runs the second command.
 async fn grant(nodes: &Nodes) {
     let objects = nodes.read("site/admission.yaml") + &nodes.read("site/rbac.yaml");
-    nodes.kubectl.ok_with(&["apply", "-f", "-"], &objects);
+    nodes.kubectl.ok_with(&APPLY, &objects);
     let report = eventually("a clean check", LIMIT, || async {
         let output = nodes.command(0, findings::CHECK).output().unwrap();
         let report = String::from_utf8(output.stdout).unwrap();
@@ -306,20 +271,6 @@ async fn grant(nodes: &Nodes) {
     let passed = report.matches("authenticates the gateway as sluice-gateway");
     assert_eq!(passed.count(), 2, "{report}");
     assert!(!report.contains("warning"), "{report}");
-}
-
-/// As the chart does by default, which leaves no route to an apiserver to take the address from.
-fn use_only_the_local_apiserver(nodes: &Nodes) {
-    let file = "site-0/rules/cluster.yaml";
-    let cluster = nodes.read(file).replace(NODES[0], "127.0.0.1");
-    let is_kept = |line: &&str| !line.contains(NODES[1]) && !line.contains("serverName:");
-    let cluster = cluster
-        .lines()
-        .filter(is_kept)
-        .collect::<Vec<_>>()
-        .join("\n");
-    let cluster = cluster.replace("  tls:\n", "  tls:\n    serverName: kubernetes\n");
-    fs::write(nodes.path(file), cluster).unwrap();
 }
 
 /// Runs the third command.
@@ -353,8 +304,6 @@ async fn a_gateway_without_permissions_is_not_ready(nodes: &Nodes) {
         "impersonate uids.authentication.k8s.io",
         "create tokenreviews.authentication.k8s.io",
         "watch endpointslices.discovery.k8s.io",
-        "patch leases.coordination.k8s.io sluice-gateways in default",
-        "patch endpoints kubernetes in default",
         "--print-rbac kubernetes | kubectl apply -f -",
     ];
     contains(&nodes.sluice(findings::CHECK, 1), &missing);
@@ -370,7 +319,6 @@ async fn a_gateway_without_permissions_is_not_ready(nodes: &Nodes) {
         is_named.then_some(()).ok_or(reason)
     })
     .await;
-    nodes.until_endpoints(&[0, 1], 6443).await;
     let printed = nodes.sluice("check --config site/sluice.yaml --print-rbac kubernetes", 0);
     assert_eq!(printed, nodes.read("site/rbac.yaml"));
 }

@@ -2,7 +2,6 @@
 //!
 //! The test's namespace is the rest of the network: it holds the bridge, the store and the clients.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -22,7 +21,6 @@ pub(super) const LIMIT: Duration = Duration::from_secs(120);
 pub(super) const NODES: [&str; 2] = ["192.168.77.10", "192.168.77.11"];
 pub(super) const CLUSTER_IP: &str = "10.96.0.1";
 pub(super) const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
-const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints/kubernetes";
 const BRIDGE: &str = "192.168.77.1";
 
 const NODES_V6: [&str; 2] = ["fd00:77::10", "fd00:77::11"];
@@ -260,6 +258,11 @@ impl Nodes {
         self.until_ready(n).await;
     }
 
+    /// Runs `ip` on a node.
+    pub(super) fn ip(&self, n: usize, arguments: &str) {
+        succeed(enter(&self.holders[n], "ip").args(arguments.split(' ')));
+    }
+
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
@@ -321,24 +324,6 @@ impl Nodes {
         }
         found.sort();
         found
-    }
-
-    /// Waits until the `Endpoints` object lists what the EndpointSlice does, and returns it.
-    pub(super) async fn until_objects_agree(&self) -> Value {
-        eventually("the Endpoints object", LIMIT, || async {
-            let object = self.direct(1).once("GET", ENDPOINTS, "").await;
-            let object = object.unwrap().json();
-            let mut found = BTreeSet::new();
-            for subset in object["subsets"].as_array().into_iter().flatten() {
-                for address in subset["addresses"].as_array().unwrap() {
-                    let ip = address["ip"].as_str().unwrap();
-                    found.insert(with_port(ip, &subset["ports"][0]["port"]));
-                }
-            }
-            let agrees = found.iter().eq(&self.endpoints().await);
-            agrees.then_some(object).ok_or(format!("{found:?}"))
-        })
-        .await
     }
 
     pub(super) async fn until_endpoints(&self, nodes: &[usize], port: u16) {

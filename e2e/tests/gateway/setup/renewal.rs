@@ -469,7 +469,6 @@ fn a_renewal_accepts_repeated_options_and_refuses_changed_ones() {
         "--admin-listen=127.0.0.1:9443",
         "--apiserver=http://127.0.0.1:2",
         "--name=b",
-        "--publish-service",
     ] {
         let error = format!("{} differs", option.split('=').next().unwrap());
         contains(&home.init(&format!("--renew {option}"), 1), &[&error]);

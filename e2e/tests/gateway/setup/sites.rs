@@ -59,7 +59,6 @@ async fn init_fits_the_cluster_that_it_finds() {
 
     renewal_keeps_names_and_rules(&plane, &first).await;
     an_untrusted_certificate_is_reported(&plane).await;
-    the_service_of_k3s_stays(&plane).await;
     lockouts_are_visible(&plane, &first, &token).await;
 
     let key = plane.read("first/tls/bin.key");
@@ -79,7 +78,6 @@ fn mistakes_write_nothing(plane: &K3sLikeCluster, options: &str) {
         (SERVER_CA.to_owned(), "add --client-ca-cert"),
         (SERVER_CA.replace("cluster-", "client-"), "does not trust"),
         (options.replace("client-ca.crt", "two.crt"), "have no probe"),
-        (format!("{options} --publish-service"), "k3s and RKE2"),
         (format!("{options} --identity frontProxy"), "no front-proxy"),
     ] {
         contains(&plane.sluice(&format!("init {options}"), 1), &[error]);
@@ -335,19 +333,6 @@ async fn an_untrusted_certificate_is_reported(plane: &K3sLikeCluster) {
         &plane.check("foreign", 0).await,
         &["warning: cluster it: clients that"],
     );
-}
-
-async fn the_service_of_k3s_stays(plane: &K3sLikeCluster) {
-    let config = plane.read("copied/sluice.yaml");
-    let published = config.replace("# kubernetesService", "kubernetesService");
-    fs::write(plane.path("copied/sluice.yaml"), published).unwrap();
-    let rbac = plane.sluice("check --config copied/sluice.yaml --print-rbac it", 0);
-    plane.kubectl.ok_with(&["apply", "-f", "-"], &rbac);
-    eventually("the finding", LIMIT, || async {
-        let report = plane.check("copied", 1).await;
-        report.contains("k3s and RKE2").then_some(()).ok_or(report)
-    })
-    .await;
 }
 
 async fn lockouts_are_visible(plane: &K3sLikeCluster, site: &RunningGateway, token: &str) {

@@ -121,6 +121,11 @@ fn parse(text: &str) -> Vec<Value> {
     serde_saphyr::from_multiple(text).unwrap_or_default()
 }
 
+/// The gateway's user, according to the text of a site's `rbac.yaml`.
+pub(in crate::cli) fn recorded_user(rbac: &str) -> Option<String> {
+    bound_user(&parse(rbac))
+}
+
 /// The subject of the binding that every gateway has, whose name can have a suffix.
 fn bound_user(objects: &[Value]) -> Option<String> {
     let binding = objects.iter().find(|object| {

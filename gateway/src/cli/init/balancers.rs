@@ -5,17 +5,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
-use sluice_config::{Network, load_process};
+use sluice_config::Network;
 use sluice_core::text_file;
-use sluice_ctl::kubeconfig::{Balancers, KubeconfigTarget};
-use sluice_kube::{Collection, Encoding, Pages, Path};
+use sluice_ctl::kubeconfig::Balancers;
 
-use super::error::InitError;
 use super::render::ADMIN_KUBECONFIG;
-use super::replicas::ReplicaError;
 use super::site::File;
 use super::{InitArgs, haproxy, pki};
-use crate::direct_api::{Api, items, text};
 use crate::live::certificates;
 
 const CONFIG: &str = "sluice.yaml";
@@ -29,12 +25,6 @@ pub(super) enum BalancerError {
     InvalidAddress,
     #[error("--balancer needs the site's haproxy.cfg; add --replica for every host")]
     NoReplicas,
-    #[error(
-        "the balancer {0} is the node {1:?}, whose pods could not reach the kubernetes Service without a PROXY header; run HAProxy on another host, or do without --balancer or --publish-service"
-    )]
-    IsNode(IpAddr, String),
-    #[error("cannot tell whether a balancer is a node, which a published Service rules out: {0}")]
-    Nodes(#[from] sluice_kube::Error),
     #[error("{} needs {}; add that, and repeat this command", .0.display(), .1)]
     Lacks(PathBuf, &'static str),
 }
@@ -43,43 +33,6 @@ pub(super) fn parse(text: &str) -> Result<IpAddr, BalancerError> {
     let host = super::Host::parse(text).ok();
     let address = host.and_then(|host| host.to_string().parse().ok());
     address.ok_or(BalancerError::InvalidAddress)
-}
-
-/// Pods reach a published replica directly, and often from their node's address.
-pub(super) async fn refuse_nodes(args: &InitArgs) -> Result<(), InitError> {
-    if args.balancer.is_empty() || !is_published(args)? {
-        return Ok(());
-    }
-    let files = args.kubeconfig.as_deref();
-    let target = KubeconfigTarget::load(files, args.context.as_deref(), args.ca_cert.as_deref())?;
-    Ok(check_nodes(&Api::over(target.connect()?), &args.balancer).await?)
-}
-
-fn is_published(args: &InitArgs) -> Result<bool, ReplicaError> {
-    let site = args.renew.then(|| load_process(&args.out.join(CONFIG)));
-    let site = site
-        .transpose()
-        .map_err(|errors| ReplicaError::InvalidSite(errors.render()))?;
-    Ok(args.publish_service || site.is_some_and(|site| site.kubernetes_service.is_some()))
-}
-
-async fn check_nodes(api: &Api, balancers: &[IpAddr]) -> Result<(), BalancerError> {
-    let nodes = Collection::new(Path::fixed("/api/v1/nodes"), Encoding::Json);
-    let mut pages = Pages::new(nodes);
-    let mut page_size = 100;
-    while let Some(page) = pages.next_fitting(|_| api.client(), &mut page_size).await? {
-        for node in &page.list.items {
-            let node = sluice_core::json::read(node);
-            let node = node.map_err(|error| sluice_kube::Error::Malformed(error.into()))?;
-            let entries = items(&node, "/status/addresses").iter();
-            let mut addresses = entries.filter_map(|entry| parse(text(entry, "/address")).ok());
-            if let Some(address) = addresses.find(|address| balancers.contains(address)) {
-                let name = text(&node, "/metadata/name").to_owned();
-                return Err(BalancerError::IsNode(address, name));
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Edits `files`, or else the site's existing ones. Returns a note to print.

@@ -16,6 +16,7 @@ mod haproxy;
 mod identity;
 mod kubeadm;
 mod pki;
+mod pods;
 mod probes;
 mod prometheus;
 mod render;
@@ -115,9 +116,6 @@ pub(super) struct InitArgs {
     /// etcd's --quota-backend-bytes, such as 2GiB. Needed only if etcd's static pods do not show it
     #[arg(long, value_name = "SIZE", conflicts_with = "renew")]
     etcd_quota: Option<sluice_config::ByteSize>,
-    /// Publish the gateways as the endpoints of the kubernetes Service, so that pods use them
-    #[arg(long)]
-    publish_service: bool,
     /// An apiserver, instead of those that the cluster publishes; repeatable
     #[arg(long, value_name = "URL")]
     apiserver: Vec<EndpointUrl>,
@@ -176,7 +174,6 @@ pub(super) fn run(args: &InitArgs) -> ExitCode {
 
 async fn init(args: &InitArgs) -> Result<String, InitError> {
     pki::check_names(args)?;
-    Box::pin(balancers::refuse_nodes(args)).await?;
     if args.renew {
         unrenewed::refuse_changed_options(args)?;
         return Box::pin(renew::renew(args)).await;
@@ -217,6 +214,10 @@ async fn init(args: &InitArgs) -> Result<String, InitError> {
     staged.write(files)?;
     let rbac = validate(args, staged.dir(), &name, identity.mode).await?;
     staged.write(vec![File::public("rbac.yaml", rbac)])?;
+    if let Some(file) = pods::file(staged.dir()).filter(|_| !survey.has_agents) {
+        staged.write(vec![file])?;
+        survey.notes.push(pods::note(args));
+    }
     staged.commit()?;
     Ok(summary(args, &name, &survey, ports))
 }
@@ -319,11 +320,6 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey, ports: Option<Ports>) -
     if pki::has_own_ca(args) {
         let ca = path("tls/server-ca.crt");
         notes.push(format!("clients must verify the gateway with {ca}"));
-    }
-    if args.publish_service {
-        notes.push(
-            "pods will use the gateway once it runs; restart the apiservers with --endpoint-reconciler-type=none after that".to_owned(),
-        );
     }
     let plain = |it: &String| format!("note: {}\n", it.replace(char::is_control, " "));
     let notes: String = notes.iter().map(plain).collect();

@@ -32,7 +32,7 @@ pub(super) fn files(
 ) -> Vec<File> {
     let name = json!(name).to_string();
     let of_cluster = |template: &str| with_modes(template, args).replace("CLUSTER", &name);
-    let config = process(args, &name, survey) + tls_version(survey);
+    let config = process(args, survey) + tls_version(survey);
     let mut files = vec![
         File::public("sluice.yaml", config),
         File::public("rules/cluster.yaml", cluster(args, &name, survey, identity)),
@@ -70,7 +70,7 @@ fn address(address: ListenAddress) -> String {
     }
 }
 
-fn process(args: &InitArgs, name: &str, survey: &Survey) -> String {
+fn process(args: &InitArgs, survey: &Survey) -> String {
     let policy = if survey.size.is_large() {
         format!(", policyFile: {AUDIT_POLICY}")
     } else {
@@ -78,23 +78,13 @@ fn process(args: &InitArgs, name: &str, survey: &Survey) -> String {
     };
     let listen = address(args.listen());
     let admin = address(args.admin_listen());
-    let off = if args.publish_service { "" } else { "# " };
-    let (proxy, stop, service_delay) = if args.replica.is_empty() {
-        let is_single = !args.publish_service;
-        (
-            "",
-            format!(
-                "# Keeps a restart to about a second. `sluice init --renew --replica` removes it.\nsingleGateway: {is_single}"
-            ),
-            format!(
-                "{off}shutdownDelay: 5s    # for kube-proxy to notice that a replica has withdrawn\n"
-            ),
-        )
+    let (proxy, stop) = if args.replica.is_empty() {
+        let single = "# Keeps a restart to about a second. `sluice init --renew --replica` removes it.\nsingleGateway: true";
+        ("", single.to_owned())
     } else {
         (
             "  # proxyProtocolFrom: [192.0.2.1]    # the load balancers, with send-proxy-v2 in haproxy.cfg\n",
             delay_setting(shutdown_delay(survey.swap.as_ref())),
-            String::new(),
         )
     };
     format!(
@@ -121,10 +111,7 @@ lastGoodFile: state/last-good.json    # used if the rules are invalid at a start
 audit: {{path: state/audit.log{policy}}}
 
 {stop}
-
-# Sends pods through the gateway. The apiservers need --endpoint-reconciler-type=none.
-{off}kubernetesService: {{cluster: {name}}}
-{service_delay}"
+"
     )
 }
 
@@ -136,7 +123,7 @@ fn tls_version(survey: &Survey) -> &'static str {
 fn cluster(args: &InitArgs, name: &str, survey: &Survey, identity: &Identity) -> String {
     let endpoint = |url: &String| format!("  - url: {}\n", json!(url));
     let endpoints: String = survey.endpoints.iter().map(endpoint).collect();
-    let discovery = if survey.are_published && !args.publish_service {
+    let discovery = if survey.are_published {
         "  # Follows apiservers that are added or removed.\n  discovery: {kubernetes: {}}\n"
     } else {
         ""

@@ -140,6 +140,8 @@ pub(super) async fn renew(args: &InitArgs) -> Result<String, InitError> {
             report += "note: the token in tls/gateway.token is not renewed by this command\n";
         }
         report.extend(gitignore::note(&args.out).map(|note| format!("note: {note}\n")));
+        let changed = [&changed_cas[..], &files[..]].concat();
+        files.extend(super::pods::renewed(args, &changed, &mut report));
         write(args, [cas.probes.files, changed_cas, files], &seen)?;
         report += &next_steps(args, has_new_config, swap_steps);
     } else if failure.is_none() {

@@ -29,10 +29,9 @@ use crate::cli::kubeconfig::{KubeconfigTarget, TargetError};
 use crate::direct_api::{Api, items, strings, text};
 use crate::live::cache::{self, Unsupported};
 use crate::live::identity::{AUTHENTICATION_CONFIG, flag_values};
-use crate::live::service::{AGENTS_NEED_IT, SERVICE_NAME, has_agents};
+use crate::live::service::{SERVICE_NAME, has_agents};
 use crate::live::{certificates, request_timeout, until_probed};
-use crate::publish::SERVICE;
-use crate::publish::{Slice, local_address};
+use crate::publish::{SERVICE, Slice, apiservers, local_address};
 
 /// Every namespace has it.
 const ROOT_CA: &str = "/api/v1/namespaces/default/configmaps/kube-root-ca.crt";
@@ -46,8 +45,6 @@ const METRICS: Limits = Limits {
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SurveyError {
-    #[error("{AGENTS_NEED_IT}; leave out --publish-service")]
-    ServiceIsNeeded,
     #[error("there is no server")]
     NoServer,
     #[error(transparent)]
@@ -112,6 +109,8 @@ pub(super) struct Survey {
     /// The longest `--request-timeout` in seconds, if one is above the default.
     pub(super) request_timeout: Option<u64>,
     pub(super) requires_tls13: bool,
+    /// Whether the cluster runs k3s or RKE2, whose `kubernetes` Service must not be moved.
+    pub(super) has_agents: bool,
     pub(super) has_service_cidrs: bool,
     pub(super) has_pod_certificates: bool,
     pub(super) has_admission_policies: bool,
@@ -229,9 +228,7 @@ impl Survey {
         }
         survey.read_settings(&api).await?;
         Box::pin(survey.read_control_plane_endpoint(&api)).await;
-        if args.publish_service && has_agents(&api).await? {
-            return Err(SurveyError::ServiceIsNeeded);
-        }
+        survey.has_agents = !args.replica.is_empty() && has_agents(&api).await?;
         let mut reached = survey.find(args, &api, &seed, server.as_deref()).await?;
         survey
             .names
@@ -277,13 +274,17 @@ impl Survey {
         let named = server.and_then(named_server);
         // Without the CA or kubeadm, somebody else runs the control plane and replaces its addresses.
         let is_own = args.ca_cert.is_some() || self.control_plane_endpoint.is_some();
-        let is_managed = !is_own && named.is_some() && !args.publish_service;
+        let is_managed = !is_own && named.is_some();
         let reads_slice = urls.is_empty() && !is_managed;
         if reads_slice {
             let slice = Slice::read(api).await;
             let slice = slice.map_err(|error| SurveyError::Read("the EndpointSlice", error))?;
-            let listed = slice.listed.iter().filter(|_| !slice.is_of_gateways);
-            urls = listed.map(|it| format!("https://{it}")).collect();
+            let mut listed = Vec::from_iter(slice.listed);
+            if slice.is_of_gateways {
+                let read = apiservers(api).await;
+                listed = read.map_err(|error| SurveyError::Read("the Endpoints", error))?;
+            }
+            urls = listed.iter().map(|it| format!("https://{it}")).collect();
         }
         if let Some(found) = self.choose(seed, &urls).await? {
             self.are_published = reads_slice;

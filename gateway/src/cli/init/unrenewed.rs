@@ -19,7 +19,7 @@ use crate::live::certificates::common_name;
 /// The options of the first `init` may be repeated, but not changed.
 pub(super) fn refuse_changed_options(args: &InitArgs) -> Result<(), InitError> {
     let has_listener = args.listen.is_some() || args.admin_listen.is_some();
-    if !has_listener && !args.publish_service && args.name.is_none() && args.apiserver.is_empty() {
+    if !has_listener && args.name.is_none() && args.apiserver.is_empty() {
         return Ok(());
     }
     let loaded = for_host::running_site(&args.out);
@@ -46,9 +46,6 @@ pub(super) fn refuse_changed_options(args: &InitArgs) -> Result<(), InitError> {
             "--admin-listen",
             "admin.address in sluice.yaml, and admin.kubeconfig",
         );
-    }
-    if args.publish_service && process.kubernetes_service.is_none() {
-        return changed("--publish-service", "kubernetesService in sluice.yaml");
     }
     let mut clusters = rules.clusters;
     if let Some(name) = &args.name {
