@@ -136,12 +136,12 @@ END
 
 publish_default() {
     reset_node
-    init_site site-published --identity impersonate --publish-service
+    init_site site-published --identity impersonate --san "$GUEST"
     create_secret site-published
     # A control-plane node has its apiserver on loopback, which is the chart's default endpoint.
     guest "systemctl is-active --quiet loopback-apiserver ||
         systemd-run --quiet --unit loopback-apiserver socat TCP-LISTEN:6443,bind=127.0.0.1,reuseaddr,fork TCP:$HOST:6443"
-    deploy kube-system --set publishService=true >/dev/null
+    deploy kube-system --set "publishService={$GUEST}" >/dev/null
     await "the node in the kubernetes Service" prints "8443 +$GUEST" kubectl get endpointslice kubernetes
     await "a clean live check" check_live kube-system
     reset_node

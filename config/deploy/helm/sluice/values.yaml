@@ -98,8 +98,13 @@ sharedGuardState:
   # Who may write it in mode controlPlane: the gateway's user. These are the two of `sluice init`.
   users: [sluice-gateway, "system:sluice"]
 
-# Makes the replicas the endpoints of the kubernetes Service. Needs hostNetwork.
-publishService: false
+# The IP addresses of the replicas' nodes. With them, the replicas become the endpoints of the
+# kubernetes Service, and the apiservers take it back while none responds. It needs hostNetwork, and a
+# server.crt for these addresses. The users of sharedGuardState get the rights for it.
+publishService: []
+# The CAs with which the apiservers verify those replicas, as PEM. The default is the ConfigMap
+# kube-root-ca.crt, as Helm finds it at each upgrade.
+publishServiceCA: ""
 # Replicas on the host network need a node each. Mode inCluster always uses the pod network.
 hostNetwork: true
 

@@ -13,7 +13,7 @@ use sluice_e2e::sluice::{Gateway, binary};
 use sluice_e2e::stack::Stack;
 
 use super::kubelet::MountedPod;
-use super::{deploy, fails_with, json_of, metrics, repository, stack, succeeds, tool};
+use super::{deploy, json_of, metrics, repository, stack, succeeds, tool};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs helm and promtool"]
@@ -55,12 +55,10 @@ async fn chart_runs(stack: &Stack, kubectl: &Kubectl) {
     };
     let apiserver = stack.apiservers.first().unwrap().port;
     let endpoints = [format!("https://127.0.0.1:{apiserver}")];
-    let values = json!({ "publishService": true, "cluster": { "endpoints": endpoints } });
-    // This apiserver is on loopback, and publishes no other address.
-    let mut check = Command::new(binary());
-    check.args(["check", "--live", "--config"]);
-    check.arg(install("daemonset", values));
-    fails_with(&mut check, "set kubernetesService.advertiseAddress");
+    install(
+        "daemonset",
+        json!({ "cluster": { "endpoints": endpoints } }),
+    );
 
     let front = ports::free();
     let admin = ports::free();

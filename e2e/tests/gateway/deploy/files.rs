@@ -82,7 +82,16 @@ fn helm_lints_the_chart_and_rejects_wrong_values() {
         ("ports.gateway=443", "gateway"),
         ("cluster.endpoints={10.0.0.1:6443}", "endpoints"),
         ("hostNetwork=false", "set cluster.endpoints"),
-        ("hostNetwork=false,publishService=true", "needs hostNetwork"),
+        (
+            "hostNetwork=false,publishService={10.0.0.1}",
+            "needs hostNetwork",
+        ),
+        (
+            "publishService=true",
+            "move it back with the chart and image of 0.2.0",
+        ),
+        ("publishService={10.0.0.1}", "publishServiceCA"),
+        ("publishService={10.0.0.1:8443}", "publishService"),
         ("serviceMonitor.enabled=true", "admin.readOnlyUsers"),
         ("mode=managed", "inCluster"),
         ("mode=inCluster", "name it in tlsSecret"),
@@ -90,7 +99,10 @@ fn helm_lints_the_chart_and_rejects_wrong_values() {
             "mode=inCluster,inCluster.admission=false",
             "sees no cluster",
         ),
-        ("mode=inCluster,publishService=true", "mode=controlPlane"),
+        (
+            "mode=inCluster,publishService={10.0.0.1}",
+            "mode=controlPlane",
+        ),
         ("mode=inCluster,inCluster.gatewayCA=ca.crt", "gatewayCA"),
         ("admissionPolicy=true", "rules.guards"),
         ("observe=true", "init --observe"),
@@ -121,12 +133,17 @@ fn helm_chooses_the_workload_and_its_rights_from_the_values() {
     let not_ready = "node.kubernetes.io/not-ready";
     let cases: [(&str, &[&str], &[&str]); 9] = [
         (
-            "--set=publishService=true",
-            &["DaemonSet", every_taint, "sharedGuardState:\n"],
+            "--set=publishService={fd00::1},publishServiceCA=pem",
+            &[
+                "https://[fd00::1]:8443/",
+                "DaemonSet",
+                every_taint,
+                "sharedGuardState:\n",
+            ],
             &["PodDisruptionBudget"],
         ),
         (
-            "--set=publishService=true,replicas=3",
+            "--set=publishService={10.0.0.1},publishServiceCA=pem,replicas=3",
             &["replicas: 3", not_ready],
             &["DaemonSet", every_taint],
         ),

@@ -44,7 +44,6 @@ async fn the_chart_equals_init_and_takes_the_usual_values() {
         "metadata": {"name": "extra"}, "data": {"ca.crt": "text"}}));
 
     cluster.init("single", "");
-    cluster.init("published", "--publish-service");
     cluster.init("replicas", "--replica=127.0.0.1");
     cluster.helm("install", "--set=mode=inCluster,inCluster.admission=false");
     the_defaults_are_those_of_init(&cluster);
@@ -58,6 +57,7 @@ async fn the_chart_equals_init_and_takes_the_usual_values() {
     cluster.kubectl.ok_with(&["apply", "-f", "-"], &policy);
     the_commands_of_the_manual_bring_the_bin(&cluster);
     the_policy_is_that_of_init_and_outlasts_observing(&cluster);
+    the_pods_move_as_with_init(&cluster);
 }
 
 impl Cluster {
@@ -125,9 +125,40 @@ fn yaml(text: &str) -> Value {
     serde_saphyr::from_str(text).unwrap()
 }
 
+fn the_pods_move_as_with_init(cluster: &Cluster) {
+    let flags = "--set=publishService={127.0.0.1},sharedGuardState.users={sluice-gateway} \
+        --set-file=publishServiceCA=replicas/tls/cluster-ca.crt -s templates/pods.yaml";
+    let objects = |text: &str| {
+        let mut objects: Vec<Value> = serde_saphyr::from_multiple(text).unwrap();
+        objects.sort_by_key(|object| object["kind"].to_string());
+        for object in &mut objects {
+            object["metadata"]["labels"].take();
+        }
+        objects
+    };
+    let of_init = objects(&read(cluster.stack.dir.join("replicas/pods.yaml")));
+    assert_eq!(of_init.len(), 5);
+    assert_eq!(objects(&cluster.helm("template", flags)), of_init);
+
+    // As a release of 0.2.0 with `publishService` has it.
+    let moved = json!({"data": {"sluice.yaml": "kubernetesService: {cluster: kubernetes}"}});
+    let patch = [
+        "patch",
+        "configmap",
+        "sluice-config",
+        "-p",
+        &moved.to_string(),
+    ];
+    cluster.kubectl.ok(&patch);
+    let mut helm = tool("helm", &cluster.stack.dir);
+    helm.env("KUBECONFIG", &cluster.kubectl.config);
+    helm.args(["upgrade", "sluice"]).arg(deploy("helm/sluice"));
+    super::fails_with(&mut helm, "first move it back");
+}
+
 fn the_defaults_are_those_of_init(cluster: &Cluster) {
     let [config, mut cache] = cluster.installed();
-    let site = cluster.site("published/sluice.yaml");
+    let site = cluster.site("replicas/sluice.yaml");
     for key in ["shutdownDelay", "drainTimeout"] {
         assert_eq!(config[key], site[key], "{key}");
     }
@@ -159,7 +190,7 @@ fn every_grace_period_outlasts_every_shutdown(cluster: &Cluster) {
     let mut files: Vec<_> = pages.map(|page| page.unwrap().path()).collect();
     files.retain(|file| file.extension().is_some_and(|suffix| suffix == "md"));
     files.extend(yaml_files(&repository("config/examples")));
-    let sites = ["single", "published", "replicas"];
+    let sites = ["single", "replicas"];
     files.extend(sites.map(|site| cluster.stack.dir.join(site).join("sluice.yaml")));
     let all = files.iter().map(read).collect::<Vec<_>>().join("\n") + &chart;
     let longest = |key| seconds(&all, key).into_iter().max().unwrap();

@@ -42,9 +42,6 @@ admin:
   {{- if .Values.admin.tokenReview }}
   tokenReview: { cluster: {{ .Values.cluster.name | quote }} }
   {{- end }}
-{{- if .Values.publishService }}
-kubernetesService: { cluster: {{ .Values.cluster.name | quote }} }
-{{- end }}
 {{- if (.Values.sharedGuardState).enabled }}
 # On the control plane, the Lease is the one that gateways outside the chart use too.
 sharedGuardState: { namespace: {{ empty (include "sluice.inCluster" .) | ternary "kube-system" .Release.Namespace | quote }} }

@@ -8,6 +8,10 @@
 {{- if and $inCluster (not .Values.inCluster) }}
 {{- fail "mode=inCluster needs the chart's inCluster values; use --reset-then-reuse-values instead of --reuse-values" }}
 {{- end }}
+{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (print (include "sluice.name" .) "-config") }}
+{{- if or (eq (toString .Values.publishService) "true") (dig "data" "sluice.yaml" "" $installed | fromYaml).kubernetesService }}
+{{- fail "publishService is now a list of the replicas' addresses. If this release has moved the kubernetes Service, first move it back with the chart and image of 0.2.0: remove --endpoint-reconciler-type=none from the apiservers, then upgrade with --set publishService=false" }}
+{{- end }}
 {{- if and $inCluster .Values.publishService }}
 {{- fail "publishService needs mode=controlPlane; in mode inCluster, label namespaces with sluice.io/gateway=on" }}
 {{- end }}
@@ -16,6 +20,9 @@
 {{- end }}
 {{- if and .Values.publishService (not .Values.hostNetwork) }}
 {{- fail "publishService needs hostNetwork=true, because the pod network itself uses the kubernetes Service" }}
+{{- end }}
+{{- if and .Values.publishService (not .Values.publishServiceCA) (not (lookup "v1" "ConfigMap" "kube-system" "kube-root-ca.crt")) }}
+{{- fail "publishService: Helm cannot read the cluster's CA; add --set-file publishServiceCA=site/tls/cluster-ca.crt" }}
 {{- end }}
 {{- if not (or $inCluster .Values.hostNetwork .Values.cluster.endpoints (hasKey .Values.rules "cluster")) }}
 {{- fail "without hostNetwork, set cluster.endpoints to the apiservers' URLs, or pass an UpstreamCluster with --set-file rules.cluster=FILE" }}
