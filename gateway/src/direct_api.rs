@@ -1,7 +1,7 @@
 //! A Kubernetes client on a connection of its own, for the live checks, Service publishing and
 //! `init`, and accessors for the JSON that they read.
 
-use sluice_kube::{Client, Error, Limits, Transport};
+use sluice_kube::{Client, Collection, Encoding, Error, Limits, Pages, Path, Transport};
 use sluice_proxy::upstream::{CallError, Cluster};
 
 pub(crate) use sluice_kube::fields::{items, strings, text};
@@ -43,4 +43,11 @@ impl Api {
     pub(crate) fn client_with(&self, limits: Limits) -> Client<'_> {
         Client::new(&*self.transport, limits)
     }
+}
+
+/// Reads only one node. `None` if they cannot be listed.
+pub(crate) async fn count_nodes(client: Client<'_>) -> Option<u64> {
+    let nodes = Collection::new(Path::fixed("/api/v1/nodes"), Encoding::Protobuf);
+    let list = Pages::new(nodes).next(client, 1).await.ok()??.list;
+    Some(list.remaining.saturating_add(list.items.len() as u64))
 }

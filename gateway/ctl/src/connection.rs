@@ -187,8 +187,13 @@ impl ConnectionArgs {
     /// The kubeconfig's load balancers, unless options replace its replicas.
     pub(crate) fn balancers(&self) -> Result<kubeconfig::Balancers, AdminClientError> {
         let context = self.kubeconfig_context()?;
-        let context = context.filter(|_| self.server.is_empty() && self.service.is_none());
+        let context = context.filter(|_| !self.names_replicas());
         Ok(context.unwrap_or_default().balancers)
+    }
+
+    /// Whether options replace the kubeconfig's replicas.
+    pub(crate) fn names_replicas(&self) -> bool {
+        !self.server.is_empty() || self.service.is_some()
     }
 
     fn open_first(

@@ -4,6 +4,7 @@
 
 mod balancers;
 mod connection;
+mod direct;
 mod exec;
 mod replicas;
 mod target;
@@ -22,6 +23,7 @@ use super::admin_client::{AdminClientError, Source};
 
 pub use self::balancers::Balancers;
 pub use self::connection::Connection;
+pub use self::direct::RecordedApiservers;
 pub use self::replicas::add_replicas;
 pub use self::target::{KubeconfigTarget, TargetError};
 

@@ -21,6 +21,7 @@ pub(crate) mod bin;
 mod breakers;
 pub(crate) mod cache;
 pub(crate) mod clients;
+pub(crate) mod coverage;
 pub(crate) mod errors;
 pub(crate) mod explain;
 pub(crate) mod guards;

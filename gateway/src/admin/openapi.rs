@@ -24,6 +24,7 @@ static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     generator.subschema_for::<explain::Explanation>();
     generator.subschema_for::<metastore::Metastore>();
     generator.subschema_for::<problems::Problems>();
+    generator.subschema_for::<status::Coverage>();
     generator.subschema_for::<status::Health>();
     generator.subschema_for::<tap::TapLine>();
     generator.subschema_for::<profile::ClientList>();

@@ -80,6 +80,13 @@ paths:
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Problems" } } } }
         default: *error
+  /admin/v1/coverage:
+    get:
+      operationId: getCoverage
+      summary: Which clients of the default cluster use this gateway
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Coverage" } } } }
+        default: *error
   /admin/v1/breakers:
     get:
       operationId: listBreakers

@@ -13,6 +13,7 @@ use sluice_proxy::listener::ListenerCounters;
 use tokio_util::sync::CancellationToken;
 
 use super::process::Limits;
+use super::profiles::SavedProfiles;
 use super::store_slot::StoreSlot;
 use super::{bin, cache, dev, gauges, guards, monitoring, overload, overload_metrics, store};
 use crate::admin::{self, AdminHandles};
@@ -52,7 +53,11 @@ impl Components {
         telemetry.observe_process();
     }
 
-    pub(super) fn admin_routes(self: &Arc<Self>, handles: &AdminHandles) -> Router<AdminHandles> {
+    pub(super) fn admin_routes(
+        self: &Arc<Self>,
+        handles: &AdminHandles,
+        profiles: &SavedProfiles,
+    ) -> Router<AdminHandles> {
         let snapshot = || Arc::clone(&self.snapshot);
         let caches = snapshot();
         let overloads = snapshot();
@@ -78,6 +83,7 @@ impl Components {
         admin::cache::routes(caches)
             .merge(admin::overload::routes(overloads))
             .merge(admin::problems::routes(problems))
+            .merge(admin::coverage::routes(snapshot(), profiles.if_enabled()))
             .merge(admin::explain::routes(snapshot()))
             .merge(admin::errors::routes(snapshot()))
             .merge(admin::rights::routes(snapshot()))

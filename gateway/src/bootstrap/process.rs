@@ -377,7 +377,7 @@ impl<'a> BaseComponents<'a> {
         let (report, report_routes) =
             SavedReport::serve(config, self.collector, snapshot, &self.recorder, stop);
         let routes = report_routes
-            .merge(components.admin_routes(&handles))
+            .merge(components.admin_routes(&handles, &self.profiles))
             .merge(self.profiles.serve(telemetry, stop))
             .merge(admin::tap::routes(self.tap, self.stop_admin.clone()));
         let admin = admin.zip(admin_tls).map(|(listener, tls)| {

@@ -73,7 +73,11 @@ impl SavedProfiles {
                     .run_until_cancelled_owned(self.clone().run()),
             );
         }
-        admin::clients::routes(self.is_enabled.then(|| self.profiles.clone()))
+        admin::clients::routes(self.if_enabled())
+    }
+
+    pub(super) fn if_enabled(&self) -> Option<Profiles> {
+        self.is_enabled.then(|| self.profiles.clone())
     }
 
     fn register_metrics(&self, telemetry: &Telemetry) {

@@ -6,6 +6,7 @@
 
 #![expect(missing_docs, reason = "the names are those of the JSON fields")]
 
+mod coverage;
 mod errors;
 mod etcd;
 mod mass_deletions;
@@ -20,6 +21,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use self::coverage::{Balancer, BalancerKind, Coverage, Responder};
 pub use self::section::SectionName;
 use crate::replicas;
 
@@ -151,6 +153,37 @@ pub trait Routes {
 
 /// Reads the routes and describes them. `config` is the response of that route.
 pub async fn collect(routes: &impl Routes, config: Value, readiness: Vec<Readiness>) -> Health {
+    collect_with(routes, config, readiness, &[]).await
+}
+
+/// As [`collect`], for a caller that has sent requests through the load balancers.
+pub async fn collect_with(
+    routes: &impl Routes,
+    config: Value,
+    readiness: Vec<Readiness>,
+    balancers: &[Balancer],
+) -> Health {
+    let sections = Box::pin(collect_sections(routes, config, readiness));
+    let (mut health, response) = tokio::join!(sections, routes.read("coverage"));
+    // A bypass is harmless only if the gateways say that they enforce nothing.
+    let known = response.as_ref().ok().map(Coverage::deserialize);
+    let enforces = known.and_then(Result::ok).is_none_or(|read| read.enforces);
+    for balancer in balancers {
+        health.add(SectionName::Balancers, balancer.line(enforces));
+    }
+    if !response.as_ref().is_err_and(ReadError::is_unavailable) {
+        for line in describe(&response, |read| coverage::lines(&read, balancers)) {
+            health.add(SectionName::ViaSluice, line);
+        }
+    }
+    health
+}
+
+async fn collect_sections(
+    routes: &impl Routes,
+    config: Value,
+    readiness: Vec<Readiness>,
+) -> Health {
     let (problems, endpoints, overload, breakers, cache, store, errors, traffic) = tokio::join!(
         routes.read("problems"),
         routes.read("endpoints"),

@@ -21,6 +21,8 @@ pub enum SectionName {
     Clients,
     Observing,
     Balancers,
+    #[serde(rename = "Via Sluice")]
+    ViaSluice,
     /// From a newer gateway.
     #[serde(untagged)]
     Unknown(String),

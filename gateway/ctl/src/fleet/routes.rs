@@ -287,6 +287,11 @@ fn rule(route: &str) -> Option<Rule> {
         "client" => Object(CLIENT),
         "clients" => Object(CLIENTS),
         "config" => Custom(config),
+        "coverage" => Object(&[
+            ("enforces serviceApplied", Any),
+            ("serviceGateways workers", Max),
+            ("workersSeen", Sum),
+        ]),
         "endpoints" => Object(&[("items", Rule::Rows(&ENDPOINTS))]),
         "errors" => Object(&[
             ("items", Rule::Rows(&ERRORS)),

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, StatusCode};
+use http::{HeaderName, HeaderValue, Request, Response};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sluice_core::net::http_client::{HttpClient, Limits};
@@ -69,8 +69,9 @@ impl Balancers {
     /// Sends one anonymous request through a balancer. Without the CA, any certificate is accepted.
     pub(crate) async fn request(
         &self,
-        address: SocketAddr,
-    ) -> Result<StatusCode, Box<dyn Error + Send + Sync>> {
+        address: &str,
+        header: Option<(HeaderName, HeaderValue)>,
+    ) -> Result<Response<()>, Box<dyn Error + Send + Sync>> {
         let file = &self.certificate_authority;
         let tls = if self.lacks_authority() {
             unverified::client_config()?
@@ -81,8 +82,9 @@ impl Balancers {
             client_config(Pem { file, text }, None)?
         };
         let client = HttpClient::https_named(tls, self.tls_server_name.clone().try_into()?, LIMITS);
-        let request = Request::get(format!("https://{address}/version")).body(Bytes::new())?;
-        Ok(client.stream(request).await?.status())
+        let mut request = Request::get(format!("https://{address}/version")).body(Bytes::new())?;
+        request.headers_mut().extend(header);
+        Ok(client.stream(request).await?.map(drop))
     }
 }
 

@@ -1,10 +1,10 @@
 //! `sluice status`: the health of a running gateway on one screen.
 
+mod balancers;
 #[cfg(test)]
 mod merged_tests;
 
 use std::error::Error;
-use std::net::SocketAddr;
 use std::str::FromStr as _;
 use std::time::Duration;
 
@@ -22,7 +22,6 @@ use sluice_core::runtime::clock;
 use sluice_core::text::printable;
 
 use super::fleet::{Fleet, Replica};
-use super::kubeconfig::Balancers;
 use super::output::{OutputFormat, elide, print, structured};
 use super::{AdminClientError, ConnectionArgs};
 
@@ -131,7 +130,8 @@ async fn check(args: &StatusArgs, fleet: &Fleet) -> Result<Health, AdminClientEr
     // A script that restarts replicas in turn must not wait for those that it has yet to restart.
     let pending = args.wait.and(config.get_mut("restartNeeded"));
     let is_pending = pending.is_some_and(|flag| std::mem::replace(flag, json!(false)) == true);
-    let mut health = Box::pin(status::collect(fleet, config, readiness)).await;
+    let balancers = Box::pin(balancers::ask_all(&args.connection)).await?;
+    let mut health = Box::pin(status::collect_with(fleet, config, readiness, &balancers)).await;
     if is_pending {
         let text = "a changed configuration file or audit policy still needs a restart";
         health.add(SectionName::Reload, Line::new(false, text));
@@ -139,28 +139,7 @@ async fn check(args: &StatusArgs, fleet: &Fleet) -> Result<Health, AdminClientEr
     if let Some(line) = super::compare::unpushed(&args.connection, fleet).await {
         health.add(SectionName::Reload, line);
     }
-    let balancers = args.connection.balancers()?;
-    let addresses = balancers.addresses.iter();
-    for line in join_all(addresses.map(|address| balancer(&balancers, *address))).await {
-        health.add(SectionName::Balancers, line);
-    }
     Ok(health)
-}
-
-async fn balancer(all: &Balancers, address: SocketAddr) -> Line {
-    let why = match all.request(address).await {
-        Ok(code) if code.is_server_error() => code.to_string(),
-        Ok(_) if all.lacks_authority() => {
-            let file = all.certificate_authority.display();
-            let text = format!("{address} responds; its certificate is unverified without {file}");
-            return Line::new(false, text);
-        }
-        // A cluster may reject anonymous requests.
-        Ok(_) => return Line::new(false, format!("{address} reaches a replica")),
-        Err(error) => error.to_string(),
-    };
-    let fix = "run HAProxy there with the site's haproxy.cfg; it must connect from an address in the replicas' listen.proxyProtocolFrom";
-    Line::problem(format!("a request through {address} fails: {why}"), fix)
 }
 
 impl Routes for Fleet {

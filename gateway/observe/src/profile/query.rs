@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use sluice_core::client_names::NODES;
+use sluice_core::client_names::{NODES, is_node};
 
 use super::anomaly::Flag;
 use super::client::Client;
@@ -98,6 +98,13 @@ impl<'a> Query<'a> {
             .filter_map(move |it| engine.clients.get(*it));
         let current = active.filter_map(|it| Some((&*it.name, it.flag.as_deref()?)));
         current.chain(engine.past.iter().map(|past| (&*past.client, &past.flag)))
+    }
+
+    pub(super) fn recent_nodes(&self, within: Duration) -> Vec<String> {
+        let since = self.now.saturating_sub(within).as_secs();
+        let recent = self.users().filter(|client| client.last_seen >= since);
+        let nodes = recent.filter(|client| is_node(&client.name));
+        nodes.map(|node| node.name.to_string()).collect()
     }
 
     pub(super) fn counters(&self) -> Counters {

@@ -99,6 +99,12 @@ impl Profiles {
         self.query(now, |it| it.client(name))
     }
 
+    /// The user names of the nodes that have sent a request `within` this time.
+    #[must_use]
+    pub fn recent_nodes(&self, now: Duration, within: Duration) -> Vec<String> {
+        self.query(now, |query| query.recent_nodes(within))
+    }
+
     /// All clients together.
     #[must_use]
     pub fn traffic(&self, now: Duration) -> Traffic {

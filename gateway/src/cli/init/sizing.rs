@@ -1,11 +1,10 @@
 //! Chooses the cache's memory limit from the size of the cluster.
 
 use sluice_cache::{CachedResource, Settings, estimate_sizes};
-use sluice_kube::{Collection, Encoding, Pages, Path};
 
 use super::InitArgs;
 use crate::control::replica_bytes;
-use crate::direct_api::Api;
+use crate::direct_api::{Api, count_nodes};
 
 /// The resources of the policy that grow with a cluster.
 const MEASURED: [&str; 7] = [
@@ -53,7 +52,7 @@ impl ClusterSize {
         let sizes = estimate_sizes(api.transport(), &settings).await;
         let sizes = sizes.unwrap_or_default();
         names.retain(|name| !sizes.iter().any(|(measured, _)| measured == name));
-        let nodes = count_nodes(api).await;
+        let nodes = count_nodes(api.client()).await;
         if nodes.is_none() && !names.contains(&"nodes") {
             names.push("nodes");
         }
@@ -99,12 +98,6 @@ impl ClusterSize {
         }
         note
     }
-}
-
-async fn count_nodes(api: &Api) -> Option<u64> {
-    let nodes = Collection::new(Path::fixed("/api/v1/nodes"), Encoding::Protobuf);
-    let list = Pages::new(nodes).next(api.client(), 1).await.ok()??.list;
-    Some(list.remaining.saturating_add(list.items.len() as u64))
 }
 
 /// In the form of a container's limit.
