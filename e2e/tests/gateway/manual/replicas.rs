@@ -19,7 +19,7 @@ use sluice_e2e::load::{Load, LoadRequest};
 use sluice_e2e::namespace::in_namespace;
 use sluice_e2e::process::{Process, eventually};
 
-use self::hosts::{APISERVER, BALANCER, Hosts};
+use self::hosts::{APISERVER, BALANCER, BALANCER_HOST, Hosts};
 use super::{AGENT, LIMIT, PODS, until_listed};
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";
@@ -166,7 +166,7 @@ async fn an_outage_leaves_the_living_replicas_in_use(hosts: &Hosts, last: &mut P
     let watch = slow.send_request(watch.body(http_body_util::Full::default()).unwrap());
     let _watch = watch.await.unwrap();
     last.signal(Signal::TERM);
-    for n in 2..=3 {
+    for n in [BALANCER_HOST, 2, 3] {
         hosts.ip(n, &format!("route add blackhole {APISERVER}"));
     }
     until_logged("alive/10.0.0.4 is DOWN").await;

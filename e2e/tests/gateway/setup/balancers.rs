@@ -8,7 +8,7 @@ use sluice_e2e::namespace::in_namespace;
 use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::sluice::binary;
 
-use super::nodes::{LIMIT, contains};
+use super::nodes::{LIMIT, contains, until_status};
 use super::plane::K3sLikeCluster;
 
 const INIT: &str = "init --ca-cert cluster-ca.crt --ca-key cluster-ca.key \
@@ -48,7 +48,7 @@ async fn status_follows_a_request_through_the_balancer() {
     let mut run = Command::new(binary());
     run.args(["run", "--config=site/sluice.yaml"])
         .current_dir(dir);
-    let _gateway = Process::start("gateway", dir, &mut run);
+    let gateway = Process::start("gateway", dir, &mut run);
     let haproxy = |file| {
         Process::start(
             "haproxy",
@@ -76,16 +76,23 @@ async fn status_follows_a_request_through_the_balancer() {
     let of_clone = "status --kubeconfig clone/admin.kubeconfig";
     contains(
         &plane.sluice(&format!("{of_clone} --wait"), 0),
-        &["127.0.0.1:7443 responds", "unverified"],
+        &["127.0.0.1:7443 reaches a replica", "unverified"],
     );
     drop(balancer);
     contains(&plane.sluice(of_clone, 1), &["! Balancers:", "refused"]);
     contains(&plane.sluice("status", 1), &["! Balancers:", "refused"]);
-    let _without_header = haproxy("plain.cfg");
+    let without_header = haproxy("plain.cfg");
     contains(
         &plane.sluice("status --wait=2s", 1),
         &["! Balancers:", "proxyProtocolFrom"],
     );
+    drop(without_header);
+    let _balancer = haproxy("site/haproxy.cfg");
+    plane.sluice("status --wait", 0);
+    // The apiserver would reject a connection with a PROXY header.
+    drop(gateway);
+    let balanced = plane.apiserver.direct.clone();
+    until_status(&balanced.with_address("127.0.0.1:7443"), "/version", 200).await;
 }
 
 async fn a_node_is_no_balancer_for_a_published_service(plane: &K3sLikeCluster) {

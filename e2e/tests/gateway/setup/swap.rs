@@ -23,6 +23,7 @@ use sluice_e2e::store::Store;
 use super::nodes::{LIMIT, SLICES, contains, until_status};
 
 const NODES: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
+const BALANCER: &str = "10.0.0.9";
 const CA: &str = "--ca-cert cluster-ca.crt --ca-key ca.key";
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 
@@ -37,7 +38,7 @@ defaults
     timeout server 35s
     timeout check 10s
 frontend apiserver
-    bind 127.0.0.1:7443
+    bind :7443
     default_backend apiservers
 backend apiservers
     option httpchk
@@ -61,18 +62,24 @@ async fn gateways_go_behind_the_clusters_haproxy_and_restart_without_a_failed_re
     a_new_site_gets_the_same_steps(&cluster, &printed);
 
     let mut gateways = NODES.map(|node| cluster.install(node));
-    cluster.sluice("status --wait");
+    // The site only observes, so the bypass is a note.
+    let bypassed = "controlPlaneEndpoint 10.0.0.9:7443 reaches an apiserver";
+    contains(
+        &cluster.sluice("status --wait"),
+        &[bypassed, "balancer: no;"],
+    );
     drop(balancer);
     let balancer = cluster.balance(&backends(&printed, '+')).await;
     let status = cluster.sluice("status --wait");
-    contains(&status, &["3 of 3"]);
+    contains(&status, &["3 of 3", "reaches a replica", "balancer: yes;"]);
     assert!(!status.contains("of 4"), "{status}");
-    for name in ["api.example.com", "old.example.com"] {
+    for name in [BALANCER, "old.example.com"] {
         let anonymous = Client::new(7443, &cluster.pki.authority.ca, None).with_server_name(name);
         for path in ["/healthz", "/readyz"] {
             until_status(&anonymous, path, 200).await;
         }
     }
+    status_counts_the_workers_that_use_the_gateways(&cluster).await;
     a_rolling_restart_fails_no_request(&cluster, &mut gateways).await;
 
     drop(balancer);
@@ -91,7 +98,7 @@ fn a_trial_grows_into_replicas(cluster: &Cluster) -> String {
     contains(
         &printed,
         &[
-            "controlPlaneEndpoint is api.example.com:7443",
+            "controlPlaneEndpoint is 10.0.0.9:7443",
             "--identity impersonate",
             "site/direct.kubeconfig:admin.conf",
         ],
@@ -105,6 +112,8 @@ fn a_trial_grows_into_replicas(cluster: &Cluster) -> String {
 
     let printed = cluster.sluice(&format!("init --renew {CA} --replica {}", NODES.join(",")));
     contains(&printed, &["Do not use the chart", "To go back"]);
+    let backup = "+ server NAME-direct 10.0.0.3:6443 ... backup fall 2 rise 10\n";
+    contains(&printed, &[backup, "+ option allbackups\n"]);
     let config = cluster.read("site/sluice.yaml");
     contains(&config, &["\nshutdownDelay: 10s"]);
     assert!(!config.contains("\n  proxyProtocolFrom"), "{config}");
@@ -131,6 +140,31 @@ fn backends(printed: &str, sign: char) -> Vec<String> {
     let start = format!("  {sign} server NAME ");
     let lines = printed.lines().filter_map(|line| line.strip_prefix(&start));
     lines.map(|line| line.replace(" ...", "")).collect()
+}
+
+async fn status_counts_the_workers_that_use_the_gateways(cluster: &Cluster) {
+    let control_plane = "node-role.kubernetes.io/control-plane";
+    for (name, label) in [("moved", "a"), ("direct", "a"), ("first", control_plane)] {
+        let node = json!({"metadata": {"name": name, "labels": {label: ""}}});
+        let direct = &cluster.apiservers[0].direct;
+        let created = direct.once("POST", "/api/v1/nodes", node.to_string());
+        assert_eq!(created.await.unwrap().status, 201);
+    }
+    let authority = &cluster.pki.authority;
+    let kubelets = ["moved", "first"].map(|name| {
+        let key = authority.issue(&format!("system:node:{name}"), &["system:nodes"], &[]);
+        // Like a kubelet with its one connection, it stays at one replica.
+        Client::new(0, &authority.ca, Some(&key)).with_address("10.0.0.1:8443")
+    });
+    eventually("one of two workers", LIMIT, || async {
+        for kubelet in &kubelets {
+            until_status(kubelet, "/version", 200).await;
+        }
+        let status = cluster.sluice("status --wait");
+        let is_counted = status.contains("workers: 1 of 2");
+        is_counted.then_some(()).ok_or(status)
+    })
+    .await;
 }
 
 async fn a_rolling_restart_fails_no_request(cluster: &Cluster, gateways: &mut [Process]) {
@@ -234,10 +268,10 @@ impl Cluster {
         let at = dir.path();
         let mut pki = ClusterPki::new(at, &[]);
         fs::write(at.join("ca.key"), pki.authority.key_pem()).unwrap();
-        // Only kubeadm's ConfigMap has the name `api.example.com`.
         let names = ["old.example.com"];
         pki.serving = pki.authority.issue_with("serving", &[], &names, |params| {
-            let addresses = NODES.map(|node| SanType::IpAddress(node.parse().unwrap()));
+            let hosts = NODES.iter().chain([&BALANCER]);
+            let addresses = hosts.map(|host| SanType::IpAddress(host.parse().unwrap()));
             params.subject_alt_names.extend(addresses);
         });
         let proxies = Authority::new(at, "front-proxy-ca");
@@ -248,6 +282,7 @@ impl Cluster {
             url: store.url(),
             tls: None,
         };
+        succeed(Command::new("ip").args(["address", "add", BALANCER, "dev", "lo"]));
         let mut apiservers = Vec::new();
         for node in NODES {
             succeed(Command::new("ip").args(["address", "add", node, "dev", "lo"]));
@@ -301,7 +336,7 @@ impl Cluster {
         let maps = "/api/v1/namespaces/kube-system/configmaps";
         let published = format!("{maps}/extension-apiserver-authentication");
         until_status(direct, &published, 200).await;
-        let settings = "kind: ClusterConfiguration\ncontrolPlaneEndpoint: api.example.com:7443\n";
+        let settings = "kind: ClusterConfiguration\ncontrolPlaneEndpoint: 10.0.0.9:7443\n";
         let map = json!({"metadata": {"name": "kubeadm-config"}, "data": {"ClusterConfiguration": settings}});
         let response = direct.once("POST", maps, map.to_string()).await.unwrap();
         assert_eq!(response.status, 201, "{response:?}");

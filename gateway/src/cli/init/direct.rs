@@ -8,16 +8,15 @@ use std::path::Path;
 use serde_json::{Value, json};
 use sluice_config::EndpointUrl;
 use sluice_core::shell::shell_word;
-use sluice_core::text_file;
+use sluice_ctl::kubeconfig::RecordedApiservers;
 
 use super::kubeadm::ControlPlaneEndpoint;
 use super::site::File;
 use super::survey::Survey;
 use super::swap::Swap;
-use crate::direct_api::{items, text};
 
-const FILE: &str = "direct.kubeconfig";
-const EXTENSION: &str = "sluice.io/swap/v1";
+const FILE: &str = RecordedApiservers::FILE;
+const EXTENSION: &str = RecordedApiservers::EXTENSION;
 
 /// `None` if no endpoint that responds is known to be an apiserver.
 pub(super) fn file(site: &Path, survey: &mut Survey) -> Option<File> {
@@ -58,7 +57,7 @@ contexts:
     Some(File::public(FILE, config))
 }
 
-fn apiservers(survey: &Survey) -> Vec<EndpointUrl> {
+pub(super) fn apiservers(survey: &Survey) -> Vec<EndpointUrl> {
     if survey.has_only_kubeconfig_server {
         return Vec::new();
     }
@@ -92,15 +91,9 @@ fn settings(survey: &Survey) -> String {
 }
 
 /// The swap that the first `init` found to be possible.
-pub(super) fn recorded_swap(site: &Path) -> Option<Swap> {
-    let config = text_file::read(site.join(FILE)).ok()?;
-    let config: Value = serde_saphyr::from_str(&config).ok()?;
-    let clusters = items(&config, "/clusters");
-    let mut extensions = items(clusters.first()?, "/cluster/extensions").iter();
-    let extension = extensions.find(|entry| text(entry, "/name") == EXTENSION)?;
-    let servers = clusters.iter().map(|entry| text(entry, "/cluster/server"));
+pub(super) fn recorded_swap(recorded: RecordedApiservers) -> Option<Swap> {
     Some(Swap {
-        balancer: ControlPlaneEndpoint::parse(text(extension, "/extension/controlPlaneEndpoint"))?,
-        apiservers: servers.filter_map(|url| url.parse().ok()).collect(),
+        balancer: ControlPlaneEndpoint::parse(&recorded.control_plane_endpoint?)?,
+        apiservers: recorded.urls,
     })
 }

@@ -1,6 +1,7 @@
 //! `haproxy.cfg`, for HAProxy 2.4 and newer.
 
 use super::InitArgs;
+use super::fallback::Fallback;
 use super::replicas::{Host, Ports};
 
 pub(super) const FILE: &str = "haproxy.cfg";
@@ -11,15 +12,44 @@ const FIRST_PORT: u16 = 7443;
 /// Followed by half the number of replicas, rounded up.
 const USE_COMPLETE: &str = "use_backend complete if { nbsrv(complete) ge ";
 
+/// The first rule of a frontend with a fallback.
+const USE_APISERVERS: &str = "\
+    # While no replica can serve, new connections go to the apiservers. Open ones stay where they are.
+    use_backend apiservers if { nbsrv(serving) eq 0 } { nbsrv(apiservers) gt 0 }
+    ";
+
+const USE_SERVING: &str = "use_backend serving if { nbsrv(serving) gt 0 }\n    ";
+
+/// A cluster may reject anonymous checks, so only a 5xx fails them.
+const FALLBACK_BACKENDS: &str = "\
+# Replicas that pass the check of their client port. No rule, trip or load shedding fails it.
+backend serving
+    option httpchk GET /readyz
+    http-check expect status 200-499
+    # A replica that is only busy must not cause a fallback. `inter` also limits the TLS handshake.
+    timeout connect 3s
+    timeout check 3s
+    default-server inter 3s fastinter 1s downinter 1s fall 5
+
+# The fallback, in which nothing of Sluice applies. To do without it, delete these servers.
+# Their certificates need the names under which clients know this load balancer.
+backend apiservers
+    option httpchk GET /readyz
+    http-check expect status 200-499
+    timeout connect 3s
+    timeout check 3s
+    # They fail before the replicas and return after them, so that the replicas win after an outage.
+    default-server no-send-proxy-v2 inter 3s fastinter 1s downinter 1s fall 2 rise 20
+";
+
 pub(super) fn port(ports: Ports) -> u16 {
     let is_free = |port: &u16| ![ports.client, ports.admin].contains(port);
     (FIRST_PORT..u16::MAX).find(is_free).unwrap_or(FIRST_PORT)
 }
 
-/// The configuration without its servers.
-pub(super) fn template(args: &InitArgs, ports: Ports) -> String {
+/// The configuration without its replicas.
+pub(super) fn template(args: &InitArgs, ports: Ports, fallback: &Fallback) -> String {
     let port = port(ports);
-    let admin = ports.admin;
     // A host without IPv6 could not bind both families.
     let has_ipv6 =
         args.replica.iter().any(Host::is_ipv6) || args.san.iter().any(|name| name.contains(':'));
@@ -33,6 +63,11 @@ pub(super) fn template(args: &InitArgs, ports: Ports) -> String {
     let site = sluice_config::load_process(&args.out.join("sluice.yaml"));
     let is_proxied = site.is_ok_and(|site| !site.listen.proxy_protocol_from.is_empty());
     let off = if args.renew && is_proxied { "" } else { "# " };
+    let (use_apiservers, use_serving) = match fallback.backups() {
+        [] => ("", ""),
+        _ => (USE_APISERVERS, USE_SERVING),
+    };
+    let backends = backends(ports.admin, fallback.backups());
     format!(
         "\
 # Balances TCP connections over Sluice's replicas. It needs no other file.
@@ -62,14 +97,29 @@ defaults
 
 frontend kubernetes
     bind {bind}
-    # At least half of the replicas, so that one cluster cannot crowd all clients onto a few.
+    {use_apiservers}# At least half of the replicas, so that one cluster cannot crowd all clients onto a few.
     {USE_COMPLETE}1 }}
     use_backend preferred if {{ nbsrv(preferred) gt 0 }}
     use_backend ready if {{ nbsrv(ready) gt 0 }}
-    default_backend alive
+    {use_serving}default_backend alive
 
+{backends}"
+    )
+}
+
+fn backends(admin: u16, backups: &[String]) -> String {
+    let mut fallback = String::new();
+    if !backups.is_empty() {
+        fallback += FALLBACK_BACKENDS;
+        for (address, number) in backups.iter().zip(1..) {
+            fallback += &format!("    server apiserver-{number} {address}\n");
+        }
+        fallback += "\n";
+    }
+    format!(
+        "\
 # Replicas that serve every cluster.
-# Checks the admin listener. On the client port, /readyz shows only a shutdown and an apiserver's state.
+# Checks the admin listener, which also knows whether the cache is warm.
 backend complete
     option httpchk GET /readyz?strict&allClusters
     default-server port {admin}
@@ -84,7 +134,7 @@ backend ready
     option httpchk GET /readyz
     default-server port {admin}
 
-# In an outage of all apiservers no replica is ready, but their caches may still serve.
+{fallback}# In an outage of all apiservers no replica is ready, but their caches may still serve.
 # Checks that the client port completes a TLS handshake.
 backend alive
     option tcp-check
@@ -99,10 +149,10 @@ backend alive
 /// backend is gone.
 pub(super) fn add_servers(config: &str, hosts: &[Host], ports: Ports) -> Option<String> {
     let mut lines: Vec<String> = config.lines().map(str::to_owned).collect();
-    for backend in ["complete", "preferred", "ready", "alive"] {
+    for backend in ["complete", "preferred", "ready", "serving", "alive"] {
         let is_header = |line: &String| words(line).eq(["backend", backend]);
-        // The files of earlier releases lack these.
-        if matches!(backend, "complete" | "preferred") && !lines.iter().any(is_header) {
+        // The files of earlier releases lack these, and one without a fallback lacks `serving`.
+        if matches!(backend, "complete" | "preferred" | "serving") && !lines.iter().any(is_header) {
             continue;
         }
         let start = lines.iter().position(is_header)? + 1;

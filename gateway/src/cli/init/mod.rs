@@ -9,6 +9,7 @@ mod bundles;
 mod client_cas;
 mod direct;
 mod error;
+mod fallback;
 mod front_proxy;
 mod gitignore;
 mod grow;
@@ -324,7 +325,7 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey, ports: Option<Ports>) -
     let plain = |it: &String| format!("note: {}\n", it.replace(char::is_control, " "));
     let notes: String = notes.iter().map(plain).collect();
     let run = match ports {
-        Some(ports) => replicas::next_steps(args, ports, survey.swap.as_ref()),
+        Some(ports) => replicas::next_steps(args, ports, survey),
         None => format!("  sluice run --config {config}\n"),
     };
     format!(

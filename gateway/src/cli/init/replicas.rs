@@ -11,8 +11,9 @@ use sluice_config::{EndpointUrl, ListenAddress};
 use sluice_core::shell::shell_word;
 use sluice_core::text_file;
 use sluice_ctl::fleet::REPLICAS_MAX;
-use sluice_ctl::kubeconfig::add_replicas;
+use sluice_ctl::kubeconfig::{RecordedApiservers, add_replicas};
 
+use super::fallback::Fallback;
 use super::render::{self, ADMIN_KUBECONFIG};
 use super::site::File;
 use super::survey::Survey;
@@ -90,6 +91,10 @@ impl Host {
         self.0.contains(':')
     }
 
+    pub(super) fn is_loopback(&self) -> bool {
+        self.0 == "localhost" || self.0.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    }
+
     pub(super) fn with_port(&self, port: u16) -> String {
         if self.is_ipv6() {
             format!("[{self}]:{port}")
@@ -158,11 +163,7 @@ pub(super) fn files(
     survey: &mut Survey,
 ) -> Result<Vec<File>, ReplicaError> {
     for url in survey.endpoint_urls() {
-        let is_local = url.host() == "localhost"
-            || url
-                .host()
-                .parse::<IpAddr>()
-                .is_ok_and(|ip| ip.is_loopback());
+        let is_local = Host::parse(url.host()).is_ok_and(|host| host.is_loopback());
         let shares_host = is_local || args.replica.iter().any(|host| host.0 == url.host());
         if shares_host && [ports.client, ports.admin].contains(&url.port()) {
             return Err(ReplicaError::PortOfApiserver(url));
@@ -183,7 +184,17 @@ pub(super) fn files(
             "clients need the load balancer's name in the certificate; unless it runs on a replica, add that with --renew --san".to_owned(),
         );
     }
-    with_hosts(args, ports, &render::admin_kubeconfig(args), None)
+    let fallback = Fallback::of_new_site(args, &direct::apiservers(survey));
+    if survey.swap.is_none() {
+        survey.notes.push(fallback.note());
+    }
+    with_hosts(
+        args,
+        ports,
+        &render::admin_kubeconfig(args),
+        None,
+        &fallback,
+    )
 }
 
 /// The files of an existing site, with the new replicas. If they are its first, and can go behind
@@ -202,7 +213,9 @@ pub(super) fn add(
     let is_single = config.single_gateway || admin.get().ip().is_loopback();
     let has_own_balancer =
         !args.balancer.is_empty() || !config.listen.proxy_protocol_from.is_empty();
-    let swap = direct::recorded_swap(&args.out).filter(|_| is_single && !has_own_balancer);
+    let recorded = RecordedApiservers::read(&args.out);
+    let fallback = Fallback::of_site(args, &config, &recorded.urls);
+    let swap = direct::recorded_swap(recorded).filter(|_| is_single && !has_own_balancer);
     if is_single {
         let needed = shutdown_delay(swap.as_ref());
         let new_delay = (config.shutdown_delay.get() < needed).then_some(needed);
@@ -225,8 +238,11 @@ pub(super) fn add(
     let balancer = Some(args.out.join(haproxy::FILE)).filter(|file| file.exists());
     let kubeconfig = read(args.out.join(ADMIN_KUBECONFIG))?;
     let balancer = balancer.map(read).transpose()?;
-    files.extend(with_hosts(args, ports, &kubeconfig, balancer)?);
-    let steps = swap.map(|swap| swap.steps(&args.out, &args.replica, ports));
+    if balancer.is_none() && swap.is_none() {
+        *report += &format!("note: {}\n", fallback.note());
+    }
+    files.extend(with_hosts(args, ports, &kubeconfig, balancer, &fallback)?);
+    let steps = swap.map(|swap| swap.steps(&args.out, &args.replica, ports, &fallback));
     Ok((files, steps))
 }
 
@@ -235,6 +251,7 @@ fn with_hosts(
     ports: Ports,
     kubeconfig: &str,
     balancer: Option<String>,
+    fallback: &Fallback,
 ) -> Result<Vec<File>, ReplicaError> {
     let url = |host: &Host| format!("https://{}", host.with_port(ports.admin));
     let added: Vec<_> = args.replica.iter().map(url).collect();
@@ -247,7 +264,7 @@ fn with_hosts(
     let all: Vec<_> = all.iter().filter_map(host).collect();
     let balancer = match balancer {
         Some(edited) => haproxy::add_servers(&edited, &args.replica, ports),
-        None => haproxy::add_servers(&haproxy::template(args, ports), &all, ports),
+        None => haproxy::add_servers(&haproxy::template(args, ports, fallback), &all, ports),
     };
     let balancer = balancer.ok_or_else(|| ReplicaError::Backends(args.out.join(haproxy::FILE)))?;
     Ok(vec![
@@ -263,14 +280,17 @@ pub(super) fn push_command(out: &Path) -> String {
 }
 
 /// The last lines of the summary.
-pub(super) fn next_steps(args: &InitArgs, ports: Ports, swap: Option<&Swap>) -> String {
+pub(super) fn next_steps(args: &InitArgs, ports: Ports, survey: &Survey) -> String {
     let path = |name: &str| shell_word(&args.out.join(name));
     let copy = push_command(&args.out);
     let port = haproxy::port(ports);
     let balancer = path(haproxy::FILE);
     let kubeconfig = path(ADMIN_KUBECONFIG);
-    let rest = match swap {
-        Some(swap) => swap.steps(&args.out, &args.replica, ports),
+    let rest = match &survey.swap {
+        Some(swap) => {
+            let fallback = Fallback::of_new_site(args, &swap.apiservers);
+            swap.steps(&args.out, &args.replica, ports, &fallback)
+        }
         None => format!(
             "On each replica:\n  sluice run --config site/sluice.yaml\n\
              On the load balancer, where clients connect to port {port}:\n  haproxy -f {balancer}\n\

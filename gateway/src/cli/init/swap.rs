@@ -8,6 +8,7 @@ use sluice_config::EndpointUrl;
 use sluice_core::shell::shell_word;
 
 use super::InitArgs;
+use super::fallback::Fallback;
 use super::kubeadm::ControlPlaneEndpoint;
 use super::render::{ADMIN_KUBECONFIG, CA_SETTING};
 use super::replicas::{Host, Ports};
@@ -15,6 +16,10 @@ use super::survey::Survey;
 
 /// By default, HAProxy takes a backend out after three failed checks, two seconds apart.
 pub(super) const SHUTDOWN_DELAY: Duration = Duration::from_secs(10);
+
+/// In an outage of the apiservers, the backups fail before the gateways and return long after them.
+/// So no client reaches a backup while the gateways only wait for their own checks to pass.
+const BACKUP_OPTIONS: &str = "backup fall 2 rise 10";
 
 /// Why the cluster's clients could not use the gateways through their load balancer.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -99,7 +104,13 @@ impl Swap {
     }
 
     /// What to do once the site is on the replicas' hosts.
-    pub(super) fn steps(&self, site: &Path, replicas: &[Host], ports: Ports) -> String {
+    pub(super) fn steps(
+        &self,
+        site: &Path,
+        replicas: &[Host],
+        ports: Ports,
+        fallback: &Fallback,
+    ) -> String {
         let kubeconfig = shell_word(&site.join(ADMIN_KUBECONFIG));
         let balancer = &self.balancer;
         let old = self.apiservers.iter().filter_map(|url| {
@@ -109,13 +120,21 @@ impl Swap {
         let new = replicas
             .iter()
             .map(|host| server_line('+', host, ports.client));
-        let lines: String = old.chain(new).collect();
+        let mut lines: String = old.chain(new).collect();
+        for address in fallback.backups() {
+            lines += &format!("  + server NAME-direct {address} ... {BACKUP_OPTIONS}\n");
+        }
+        lines += &match fallback.warning() {
+            Some(warning) => format!("note: {warning}\n"),
+            None => "  + option allbackups\nWhile no gateway can serve, clients then reach the apiservers.\n".to_owned(),
+        };
         format!(
             "On each replica, run it under systemd or as a static pod. Do not use the chart, which needs the cluster to start.\n\
-             Here:\n  sluice status --kubeconfig {kubeconfig} --wait\n\
-             When that succeeds, change the backends of the load balancer at {balancer}, and reload it.\n\
+             Here:\n  sluice status --kubeconfig {kubeconfig}\n\
+             When no section but Balancers needs attention, change the backends of the load balancer at {balancer}, and reload it.\n\
              Keep its check of /healthz or /readyz, and send no PROXY header. In HAProxy, keep each line's name and options:\n\
              {lines}\
+             Then `sluice status --wait` shows that it reaches a replica.\n\
              Another load balancer needs the same addresses. To go back, restore the old ones, reload it, and only then stop the gateways.\n"
         )
     }

@@ -19,7 +19,7 @@ use super::NAMESPACE;
 pub(super) const BALANCER: &str = "10.0.0.10";
 pub(in crate::manual) const APISERVER: &str = "10.0.0.20";
 
-const BALANCER_HOST: usize = 10;
+pub(super) const BALANCER_HOST: usize = 10;
 
 const AUDIT_POLICY: &str =
     "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]\n";
