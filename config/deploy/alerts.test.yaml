@@ -82,6 +82,10 @@ tests:
     values: 1x30
   - series: 'sluice_service_unpublished{job="sluice",instance="a",cluster="a"}'
     values: 1x30
+  - series: 'sluice_service_applied{job="sluice",instance="a",cluster="a"}'
+    values: 1x30
+  - series: 'sluice_service_gateways{job="sluice",instance="a",cluster="a"}'
+    values: 0x30
   - series: 'sluice_check_errors{job="sluice",instance="a",cluster="a"}'
     values: 1x30
   - series: 'sluice_memory_shed_total{job="sluice",instance="a",level="tight"}'
@@ -137,6 +141,7 @@ tests:
     - { labels: '{alertname="SluiceTokenExpiring"}', value: 1 }
     - { labels: '{alertname="SluiceLockedOut"}', value: 1 }
     - { labels: '{alertname="SluiceServiceUnpublished"}', value: 1 }
+    - { labels: '{alertname="SluiceServiceBypassed"}', value: 1 }
     - { labels: '{alertname="SluiceCheckFailing"}', value: 1 }
     - { labels: '{alertname="SluiceCAMissing"}', value: 1 }
     - { labels: '{alertname="SluiceSheddingLoad"}', value: 1 }
@@ -234,6 +239,10 @@ tests:
     values: 0x30
   - series: 'sluice_service_unpublished{job="sluice",instance="a",cluster="a"}'
     values: 0x10 1x1 0x17
+  - series: 'sluice_service_applied{job="sluice",instance="a",cluster="a"}'
+    values: 0x10 1x19
+  - series: 'sluice_service_gateways{job="sluice",instance="a",cluster="a"}'
+    values: 0x12 3x17
   - series: 'sluice_check_errors{job="sluice",instance="a",cluster="a"}'
     values: 0x10 1x5 0x13
   - series: 'sluice_memory_shed_total{job="sluice",instance="a",level="tight"}'

@@ -272,6 +272,14 @@ groups:
       summary: "{{ $labels.instance }} cannot publish itself in the kubernetes Service of {{ $labels.cluster }}."
       runbook_url: docs/troubleshooting.md#sluiceserviceunpublished
 
+  - alert: SluiceServiceBypassed
+    expr: max by (job, cluster) (sluice_service_applied) == 1 and max by (job, cluster) (sluice_service_gateways) == 0
+    for: 2m
+    labels: { severity: critical }
+    annotations:
+      summary: "pods.yaml is applied in {{ $labels.cluster }}, but the kubernetes Service lists no gateway."
+      runbook_url: docs/troubleshooting.md#sluiceservicebypassed
+
   - alert: SluiceCheckFailing
     expr: sluice_check_errors > 0
     for: 10m

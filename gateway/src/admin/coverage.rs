@@ -21,6 +21,7 @@ use super::AdminHandles;
 use super::answer::{json, refusal, refuse};
 use super::explain::find_route;
 use crate::direct_api::{count_nodes, items, text};
+use crate::live::status::Statuses;
 use crate::snapshot::{Route, RoutingSnapshot};
 
 /// Two renewals of a node's Lease. For this long, a node that has moved counts at two replicas.
@@ -36,6 +37,7 @@ const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 
 struct Sources {
     snapshot: Arc<ArcSwap<RoutingSnapshot>>,
+    checks: Arc<Statuses>,
     /// `None` if profiles are disabled.
     profiles: Option<Profiles>,
     /// The last attempt to list the nodes, and its time.
@@ -51,10 +53,12 @@ struct Nodes {
 
 pub(crate) fn routes(
     snapshot: Arc<ArcSwap<RoutingSnapshot>>,
+    checks: Arc<Statuses>,
     profiles: Option<Profiles>,
 ) -> Router<AdminHandles> {
     let sources = Arc::new(Sources {
         snapshot,
+        checks,
         profiles,
         nodes: Mutex::default(),
     });
@@ -73,8 +77,14 @@ impl Sources {
             let message = "the embedded API server has no other way in".to_owned();
             refuse(StatusCode::NOT_FOUND, "NotFound", message)
         })?;
+        let checks = self.checks.lock().clone();
+        let own = checks.iter().find(|(name, _)| **name == *route.name);
+        let service = own.map(|(_, status)| *status.service.lock());
+        let service = service.unwrap_or_default();
         let mut coverage = Coverage {
             enforces: enforces(&snapshot, route),
+            service_applied: service.is_applied,
+            service_gateways: service.gateways as u64,
             ..Coverage::default()
         };
         // A profile covers all clusters, in which nodes can have the same name.

@@ -83,7 +83,11 @@ impl Components {
         admin::cache::routes(caches)
             .merge(admin::overload::routes(overloads))
             .merge(admin::problems::routes(problems))
-            .merge(admin::coverage::routes(snapshot(), profiles.if_enabled()))
+            .merge(admin::coverage::routes(
+                snapshot(),
+                Arc::clone(&self.checks),
+                profiles.if_enabled(),
+            ))
             .merge(admin::explain::routes(snapshot()))
             .merge(admin::errors::routes(snapshot()))
             .merge(admin::rights::routes(snapshot()))
