@@ -3,7 +3,7 @@
 #
 # usage: run.sh [headline|production|fleet|capacity|large|large-store|failover|kubemark|store|replicas|lists|apiserver|cache|automatic|daemonset|informers|churn|commands|rates|aging|overload|observe|guards|bin|profiles|writes|gateway]...   default: PART, or all but headline, production, capacity, large, large-store and failover; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
-#   run.sh requests storms memory crds  four more parts, which run only if named; see README.md, storms/README.md and fleet/README.md
+#   run.sh requests storms memory peaks crds  five more parts, which run only if named; see README.md, storms/README.md and fleet/README.md
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
 #   NEW_CONNECTIONS=0 run.sh gateway    without the slow row of new connections
@@ -225,6 +225,7 @@ declare -A FLEET_PARTS=(
     [crds]="crds.py --rounds $ROUNDS ${CRDS:-}"
     [storms]="../storms/run.py --rounds $ROUNDS ${STORMS:-}"
     [memory]="../storms/memory.py --rounds $ROUNDS ${MEMORY:-}"
+    [peaks]="../storms/peaks.py ${PEAKS:-}"
     [requests]="../storms/healthy.py --rounds $ROUNDS ${REQUESTS:-}"
 )
 
@@ -243,7 +244,7 @@ run_fleet_part() {
 : >"$ROWS"
 [ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache automatic daemonset informers churn commands rates aging overload observe guards bin profiles writes gateway}
 for part in "$@"; do
-    [[ -v FLEET_PARTS[$part] ]] || declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use headline, requests, storms, memory, crds, production, fleet, capacity, large, large-store, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, churn, commands, rates, aging, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
+    [[ -v FLEET_PARTS[$part] ]] || declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use headline, requests, storms, memory, peaks, crds, production, fleet, capacity, large, large-store, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, churn, commands, rates, aging, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
 done
 for part in "$@"; do
     if [[ -v FLEET_PARTS[$part] ]]; then run_fleet_part "$part"; else "bench_$part"; fi

@@ -124,6 +124,8 @@ class Plane:
         self.cpu_of_stopped: dict[str, float] = {}
         # That of `start_gateway`.
         self.admin_port = 0
+        # The client port and the admin port in the directory `site`.
+        self.site_ports = (0, 0)
         # Python rejects a CA that does not state its key usage.
         for name in ("ca", "front-proxy-ca"):
             self.shell(f"openssl req -x509 {NEW_KEY} -days 30 -subj /CN={name} -keyout {name}.key -out {name}.crt"
@@ -243,6 +245,7 @@ class Plane:
 
     def write_site(self, apiservers: list[int], port: int, admin_port: int) -> None:
         """Runs `sluice init` into the directory `site`."""
+        self.site_ports = (port, admin_port)
         self.run(self.sluice, "init", "--kubeconfig", self.kubeconfig(apiservers[0]), "--ca-cert=ca.crt", "--ca-key=ca.key", "--out=site",
                  "--name=prod", f"--listen=127.0.0.1:{port}", f"--admin-listen=127.0.0.1:{admin_port}",
                  *(f"--apiserver=https://127.0.0.1:{it}" for it in apiservers), *os.environ.get("INIT_FLAGS", "").split())
@@ -252,6 +255,19 @@ class Plane:
         self.write_site(apiservers, port, admin_port)
         self.run(part("kubectl"), "--kubeconfig", self.kubeconfig(apiservers[0]), "--cache-dir=kubectl", "apply", "-f", "site/rbac.yaml",
                  "-f", "site/admission.yaml")
+
+    def start_site_copy(self, name: str, is_single: bool) -> int:
+        """Starts a gateway on a new copy of the site, which has no state and its own ports. Returns its client port."""
+        site = self.dir / name
+        if site.exists():
+            shutil.rmtree(site)
+        shutil.copytree(self.dir / "site", site)
+        ports = (free_port(), free_port())
+        for file in (site / "sluice.yaml", site / "admin.kubeconfig"):
+            text = file.read_text().replace(f":{self.site_ports[0]}", f":{ports[0]}").replace(f":{self.site_ports[1]}", f":{ports[1]}")
+            file.write_text(text if is_single else text.replace("singleGateway: true", "singleGateway: false"))
+        self.start(name, self.sluice, "run", f"--config={name}/sluice.yaml")
+        return ports[0]
 
     def declare_metastore(self, renews_leases: bool) -> None:
         with open(self.dir / "site/rules/cache.yaml", "a") as policy:

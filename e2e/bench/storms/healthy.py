@@ -54,11 +54,15 @@ class Row:
 class Bench:
     """An apiserver, the account that sends the batches, and a site that no gateway has used."""
 
-    def __init__(self, plane: Plane, is_distant: bool) -> None:
+    def __init__(self, plane: Plane, is_distant: bool, has_second_apiserver: bool = False) -> None:
         self.plane = plane
         store = plane.start_store(is_metastore=False)
         relay = Relay(store) if is_distant else None
         self.api = plane.start_apiserver("apiserver", relay.port if relay else store, *APISERVER_FLAGS)
+        # Their ports, by the names of their processes.
+        self.apiservers = {"apiserver": self.api}
+        if has_second_apiserver:
+            self.apiservers["apiserver-2"] = plane.start_apiserver("apiserver-2", store, *APISERVER_FLAGS)
         for path, body in {
             "/apis/apiextensions.k8s.io/v1/customresourcedefinitions": definition("Workflow"),
             "/api/v1/namespaces": {"metadata": {"name": NAMESPACE}},
@@ -69,7 +73,7 @@ class Bench:
             plane.call(self.api, "POST", path, body)
         self.tokens = Tokens(plane, self.api)
         self.port = free_port()
-        plane.init_site([self.api], self.port, free_port())
+        plane.init_site(list(self.apiservers.values()), self.port, free_port())
         plane.tune_site()
         until("the custom resource is served", lambda: plane.call(self.api, "GET", f"{CUSTOM}/workflows"), 60)
         if relay:

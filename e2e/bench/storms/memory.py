@@ -16,12 +16,12 @@ from dataclasses import asdict, dataclass, replace
 from functools import partial
 from unittest import mock
 
-from contents import CUSTOM, random_text, workflow
+from contents import CUSTOM, definition, random_text, workflow
 from crowds import Crowd, Load, Summary, patch, post
 from harness.plane import Plane, PlaneError, until
 from healthy import Bench
 from healthy_cases import CORE, NAMESPACE
-from mirror_pod import publish_memory_limit
+from mirror_pod import publish_kubeadm_host, publish_memory_limit
 from verdicts import Batch, comparison_verdict
 
 SAMPLE_SECONDS = 0.1
@@ -31,7 +31,7 @@ USED_SHARE = 0.85
 # 400 versions, so the apiserver has stopped growing by the end of the warm-up.
 STEADY_WORKERS = 4
 WARM_UP_WRITES = 480
-# These take about 45 s, in which a gateway reads the memory four times.
+# These take about 45 s, in which a gateway reads the memory several times.
 STEADY_WRITES = 160
 STEADY_OBJECTS = 20
 # Without GOGC the heap grows to this limit before each collection, whatever its live size.
@@ -39,6 +39,17 @@ GO_MEMORY_LIMIT = {"GOMEMLIMIT": "1400MiB", "GOGC": "off"}
 FREE_MIB = 2048
 RELEASES = 1024
 RELEASE_BYTES = 100 << 10
+# What a host of kubeadm leaves for its pods in the cases with a restart.
+HOST_MIB = 2048
+# About 30 kB.
+STATUS_STEPS = 150
+STATUS_OBJECTS = 20
+STATUS_PAUSE_SECONDS = 2
+# Longer than a watch cache keeps versions.
+STATUS_SECONDS = 80
+# Of 200 kB each. Loading them is a rise of the memory that no writer has caused.
+REPORTS = 250
+RESTART_RATIO_MAX = 1.3
 # These allow for noise. Most of the steady writer's time is pauses, so it has less.
 STEADY_RATIO_MAX, RELEASES_RATIO_MAX = 1.05, 1.2
 MEMORY_READING = re.compile(r'"usedBytes":\s*\d')
@@ -58,9 +69,9 @@ def order(rounds: int) -> list[bool]:
     return [is_protected for number in range(rounds) for is_protected in (number % 2 == 0, number % 2 == 1)]
 
 
-def run_sampled(plane: Plane, port: int, crowd: Crowd) -> tuple[Summary, int]:
+def run_sampled(plane: Plane, ports: list[int], crowd: Crowd) -> tuple[Summary, int]:
     """Also returns the apiserver's peak resident memory, in MiB."""
-    load = Load(plane, crowd.name, [port], LOAD_SECONDS_MAX, [crowd])
+    load = Load(plane, crowd.name, ports, LOAD_SECONDS_MAX, [crowd])
     peak_mib = 0
     while not load.has_ended():
         time.sleep(SAMPLE_SECONDS)
@@ -68,17 +79,21 @@ def run_sampled(plane: Plane, port: int, crowd: Crowd) -> tuple[Summary, int]:
     return load.report()[crowd.name], peak_mib
 
 
-def time_batch(bench: Bench, crowd: Crowd, limit_mib: int, is_protected: bool) -> Batch:
+def wait_for_reading(plane: Plane, gateway: str) -> None:
+    """A gateway without a reading holds nobody back, so its batch would prove nothing."""
+    command = (plane.sluice, "overload", "--output=json", f"--kubeconfig={gateway}/admin.kubeconfig")
+    until(f"{gateway} has read the apiserver's memory", lambda: MEMORY_READING.search(plane.run(*command)), 60, 1)
+
+
+def time_batch(bench: Bench, crowd: Crowd, limit_mib: int, is_protected: bool, prepare: Callable[[int], None] | None = None) -> Batch:
+    """`prepare` gets the gateway's port, and runs before the batch."""
     plane = bench.plane
-
-    def has_read_memory() -> bool:
-        return bool(MEMORY_READING.search(plane.run(plane.sluice, "overload", "--output=json", "--kubeconfig=gateway/admin.kubeconfig")))
-
     with bench.new_gateway(overload_key="" if is_protected else "apiserverMemory: { mode: off }") as port:
         if is_protected:
-            # A gateway without a reading holds nobody back, so its batch would prove nothing.
-            until("the gateway has read the apiserver's memory", has_read_memory, 60, 1)
-        seen, peak_mib = run_sampled(plane, port, crowd)
+            wait_for_reading(plane, "gateway")
+        if prepare:
+            prepare(port)
+        seen, peak_mib = run_sampled(plane, [port], crowd)
     return Batch(is_protected=is_protected, total_ms=seen["total_ms"], p90_ms=seen["p90_ms"], failed=crowd.rounds - seen["done"],
                  rejected=seen["codes"].get("429", 0), peak_percent=round(100 * peak_mib / limit_mib))
 
@@ -97,7 +112,7 @@ def steady_writer(sluice: str, rounds: int, environment: dict[str, str]) -> list
             return Crowd("writer", [change], workers=STEADY_WORKERS, tokens=bench.tokens.of_account(NAMESPACE, "worker"), spread=1, pause=1,
                          rounds=STEADY_WRITES, backs_off=False)
 
-        seen, peak_mib = run_sampled(plane, bench.api, replace(writer(), rounds=WARM_UP_WRITES))
+        seen, peak_mib = run_sampled(plane, [bench.api], replace(writer(), rounds=WARM_UP_WRITES))
         if seen["done"] != WARM_UP_WRITES:
             raise PlaneError(f"only {seen['done']} of {WARM_UP_WRITES} writes of the warm-up succeeded: {seen}")
         limit_mib = round(peak_mib / USED_SHARE)
@@ -121,6 +136,67 @@ def helm_releases(sluice: str, rounds: int) -> list[Batch]:
     return batches
 
 
+def kubeadm_bench(plane: Plane, has_second_apiserver: bool) -> Bench:
+    """It has the objects of `status_writer`, and the reports."""
+    bench = Bench(plane, is_distant=False, has_second_apiserver=has_second_apiserver)
+    for number, port in enumerate(bench.apiservers.values()):
+        publish_kubeadm_host(plane, port, f"control-{number}", HOST_MIB)
+    plane.call(bench.api, "POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition("Report"))
+    load_caches(bench, "apiserver")
+    bench.administer(post(f"{CUSTOM}/namespaces/{NAMESPACE}/workflows", workflow("item-{round}", steps=STATUS_STEPS)), STATUS_OBJECTS)
+    bench.administer(post(f"{CUSTOM}/namespaces/{NAMESPACE}/reports", {**workflow("item-{round}"), "kind": "Report"}), REPORTS)
+    return bench
+
+
+def load_caches(bench: Bench, apiserver: str) -> None:
+    """An apiserver loads a custom resource at its first list, which the garbage collector sends."""
+    for resource in ("workflows", "reports"):
+        empty_list = f"{CUSTOM}/namespaces/empty/{resource}?resourceVersion=0"
+        until(f"{apiserver} has loaded the {resource}", partial(bench.plane.call, bench.apiservers[apiserver], "GET", empty_list), 180, 0.25)
+
+
+def restart(bench: Bench, apiserver: str) -> None:
+    bench.plane.kill_and_start([apiserver])
+    bench.plane.wait_ready(apiserver, bench.apiservers[apiserver])
+
+
+def status_writer(bench: Bench, per_second: int) -> Crowd:
+    path = f"{CUSTOM}/namespaces/{NAMESPACE}/workflows/item-{{item}}"
+    change = patch(path, {"status": {"round": random_text(8) + "-{round}"}}, STATUS_OBJECTS)
+    return Crowd("operator", [change], workers=per_second * STATUS_PAUSE_SECONDS, tokens=bench.tokens.of_account(NAMESPACE, "worker"),
+                 spread=STATUS_PAUSE_SECONDS, pause=STATUS_PAUSE_SECONDS, rounds=per_second * STATUS_SECONDS, backs_off=False)
+
+
+def reboot(sluice: str, rounds: int) -> list[Batch]:
+    """The gateway has read the new apiserver before that loads its caches."""
+    with Plane(sluice) as plane:
+        bench = kubeadm_bench(plane, has_second_apiserver=False)
+        batches = []
+        for is_protected in order(rounds):
+            restart(bench, "apiserver")
+            batches.append(time_batch(bench, status_writer(bench, 8), HOST_MIB, is_protected, lambda _: load_caches(bench, "apiserver")))
+        return batches
+
+
+def doubled_load(sluice: str, rounds: int) -> list[Batch]:
+    with Plane(sluice) as plane:
+        bench = kubeadm_bench(plane, has_second_apiserver=True)
+
+        def write_and_restart(port: int) -> None:
+            run_sampled(plane, [port], status_writer(bench, 5))
+            restart(bench, "apiserver")
+            load_caches(bench, "apiserver")
+
+        batches = []
+        for is_protected in order(rounds):
+            # The watch caches of the previous batch would not have to grow.
+            for apiserver in bench.apiservers:
+                restart(bench, apiserver)
+                load_caches(bench, apiserver)
+            batches.append(time_batch(bench, status_writer(bench, 10), HOST_MIB, is_protected, write_and_restart))
+        return batches
+
+
 @dataclass
 class Case:
     measure: Callable[[str, int], list[Batch]]
@@ -131,6 +207,8 @@ CASES = {
     "steady-writer": Case(partial(steady_writer, environment={}), STEADY_RATIO_MAX),
     "steady-writer-gomemlimit": Case(partial(steady_writer, environment=GO_MEMORY_LIMIT), STEADY_RATIO_MAX),
     "helm-releases": Case(helm_releases, RELEASES_RATIO_MAX),
+    "reboot": Case(reboot, RESTART_RATIO_MAX),
+    "doubled-load": Case(doubled_load, RESTART_RATIO_MAX),
 }
 
 

@@ -4,6 +4,7 @@
 import argparse
 import http.client
 import json
+import math
 import os
 import resource
 import signal
@@ -26,7 +27,7 @@ STORED_WINDOW_SECONDS = 300
 INVALID_REQUEST_CODES = {"400", "401", "403", "404", "405", "415", "422"}
 
 
-def measure(servers: Servers, name: str, setup: str, number: int, seconds: int) -> Run:
+def measure(servers: Servers, name: str, setup: str, number: int, seconds: int, restart_after: float) -> Run:
     plane = servers.plane
     began = time.monotonic()
     ports = servers.prepare(setup)
@@ -39,14 +40,18 @@ def measure(servers: Servers, name: str, setup: str, number: int, seconds: int) 
         stored_before = servers.stored_bytes()
         window_began = time.monotonic()
         late_window_at = window_began + seconds - STORED_WINDOW_SECONDS
+        restart_at = window_began + restart_after if servers.ports else math.inf
         # The bystanders have their own process, because that of the storm delays its own requests.
-        observers = Load(plane, "bystanders", ports, seconds, bystander_crowds)
+        observers = Load(plane, "bystanders", ports if restart_at == math.inf else [servers.api], seconds, bystander_crowds)
         storm = Load(plane, "storm", ports, seconds, storm_crowds)
         while not (observers.has_ended() and storm.has_ended()):
             time.sleep(SAMPLE_SECONDS)
             for server in peak_mib.keys() & plane.processes.keys():
                 peak_mib[server] = max(peak_mib[server], plane.resident_mib(server))
             kills += servers.enforce_limit()
+            if time.monotonic() >= restart_at:
+                restart_at = math.inf
+                servers.restart_gateways()
             if window_began < late_window_at <= time.monotonic() and not plane.has_exited("etcd"):
                 stored_before = servers.stored_bytes()
                 window_began = time.monotonic()
@@ -84,6 +89,7 @@ def parse_arguments() -> argparse.Namespace:
     flags.add_argument("--direct-rounds", type=int, default=1, help="the direct runs of each storm")
     flags.add_argument("--direct-from", type=read_direct_runs, default=[], metavar="FILE", help="saved output, whose direct runs are not repeated")
     flags.add_argument("--seconds", type=int, default=45, help="the length of a storm; shorter ones only try the benchmark itself")
+    flags.add_argument("--restart-after", type=float, default=math.inf, metavar="SECONDS", help="kill the gateways then, and start them again")
     flags.add_argument("--show", action="store_true", help="print status, overload and cache status after each storm")
     args = flags.parse_args()
     args.storms = list(dict.fromkeys(args.storms or DEFAULT_STORMS))
@@ -116,7 +122,7 @@ def main() -> int:
                     done = sum(run.name == name and run.setup == setup for run in runs)
                     if done >= (args.direct_rounds if setup == "direct" else args.rounds):
                         continue
-                    run = measure(servers, name, setup, number, args.seconds)
+                    run = measure(servers, name, setup, number, args.seconds, args.restart_after)
                     require_valid_requests(run)
                     runs.append(run)
                     print(json.dumps({"verdict": verdict(run, runs), **asdict(run)}), flush=True)

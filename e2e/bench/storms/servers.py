@@ -13,7 +13,7 @@ from signal import SIGKILL
 
 from contents import APISERVER_FLAGS, CUSTOM, ENDPOINTS, GROUP, PODS, filled_data
 from harness.plane import Plane, PlaneError, free_port, part, send, until
-from mirror_pod import publish_memory_limit
+from mirror_pod import publish_kubeadm_host, publish_memory_limit
 from tokens import Tokens
 
 # How many gateways each setup has.
@@ -36,15 +36,14 @@ class Servers:
         self.api = plane.start_apiserver("apiserver", self.etcd, *APISERVER_FLAGS)
         self.load_caches()
         resting_mib = plane.resident_mib("apiserver")
-        self.limit_mib = int(os.environ.get("APISERVER_MIB") or 2 * resting_mib)
+        self.node_mib = int(os.environ.get("NODE_MIB") or 0)
+        self.limit_mib = self.node_mib or int(os.environ.get("APISERVER_MIB") or 2 * resting_mib)
         print(f"The apiserver takes {resting_mib} MiB at rest, and is killed above {self.limit_mib} MiB.", file=sys.stderr)
         self.tokens = Tokens(plane, self.api)
         self.is_unused = True
         self.killed_at = 0.0
         # Those of the running gateways, by name.
         self.ports: dict[str, int] = {}
-        self.site_port = free_port()
-        self.site_admin_port = free_port()
 
     def names(self) -> list[str]:
         return ["etcd", "apiserver", *self.ports]
@@ -54,7 +53,10 @@ class Servers:
         if not self.is_unused:
             self.reset()
         self.is_unused = False
-        publish_memory_limit(self.plane, self.api, self.limit_mib)
+        if self.node_mib:
+            publish_kubeadm_host(self.plane, self.api, "control-0", self.node_mib)
+        else:
+            publish_memory_limit(self.plane, self.api, self.limit_mib)
         if SETUPS[setup]:
             self.start_gateways(SETUPS[setup])
         return list(self.ports.values()) or [self.api]
@@ -88,13 +90,13 @@ class Servers:
     def start_gateways(self, count: int) -> None:
         plane = self.plane
         if not (plane.dir / "site").exists():
-            plane.write_site([self.api], self.site_port, self.site_admin_port)
+            plane.write_site([self.api], free_port(), free_port())
             plane.tune_site()
         # With these flags kubectl reads no OpenAPI document, which the apiserver would keep for a storm.
         plane.run(part("kubectl"), "--kubeconfig", plane.kubeconfig(self.api), "--cache-dir=kubectl", "apply", "--server-side",
                   "--validate=false", "-f", "site/rbac.yaml", "-f", "site/admission.yaml")
         for number in range(1, count + 1):
-            self.start_gateway(f"gateway-{number}", is_single=count == 1)
+            self.ports[f"gateway-{number}"] = plane.start_site_copy(f"gateway-{number}", is_single=count == 1)
         for name, port in self.ports.items():
             plane.wait_ready(name, port)
         waiting = set(self.ports.values())
@@ -105,18 +107,9 @@ class Servers:
 
         until("each gateway serves a node's pods from its cache", all_serve_from_cache, 180, 0.5)
 
-    def start_gateway(self, name: str, is_single: bool) -> None:
-        """It gets a new copy of the site, and so has no state from an earlier storm."""
-        site = self.plane.dir / name
-        if site.exists():
-            shutil.rmtree(site)
-        shutil.copytree(self.plane.dir / "site", site)
-        self.ports[name] = free_port()
-        admin_port = free_port()
-        for file in (site / "sluice.yaml", site / "admin.kubeconfig"):
-            text = file.read_text().replace(f":{self.site_port}", f":{self.ports[name]}").replace(f":{self.site_admin_port}", f":{admin_port}")
-            file.write_text(text if is_single else text.replace("singleGateway: true", "singleGateway: false"))
-        self.plane.start(name, self.plane.sluice, "run", f"--config={name}/sluice.yaml")
+    def restart_gateways(self) -> None:
+        """Their successors know nothing of the storm."""
+        self.plane.kill_and_start(list(self.ports))
 
     def serves_pods_from_cache(self, port: int) -> bool:
         """A kubelet's list starts the one feed that every real cluster has."""
