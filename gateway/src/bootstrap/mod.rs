@@ -40,6 +40,7 @@ mod process;
 mod profiles;
 mod reachability;
 mod report;
+mod ring_settings;
 mod scrape;
 mod service;
 mod shutdown;

@@ -12,6 +12,7 @@ use sluice_policy::rules::LiveState;
 use tokio::time::{sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::ring_settings;
 use super::scrape::{self, ScrapeError};
 use crate::admin::AuditSink;
 use crate::snapshot::RoutingSnapshot;
@@ -90,6 +91,13 @@ fn start_readings(snapshot: &Arc<RoutingSnapshot>, index: usize, now: Instant) {
         }
     }
     let for_memory = overload.start_memory_readings(for_etcd.as_deref(), now);
+    if let Some(endpoint) = for_memory.first() {
+        let resources = overload.start_version_lookups(now);
+        if !resources.is_empty() {
+            let endpoint = Arc::clone(endpoint);
+            tokio::spawn(look_up(Arc::clone(snapshot), index, endpoint, resources));
+        }
+    }
     let only_for_etcd = for_etcd.iter().filter(|it| !for_memory.contains(it));
     for endpoint in for_memory.iter().chain(only_for_etcd) {
         let reading = Reading {
@@ -98,6 +106,24 @@ fn start_readings(snapshot: &Arc<RoutingSnapshot>, index: usize, now: Instant) {
             is_for_memory: for_memory.contains(endpoint),
         };
         tokio::spawn(read(Arc::clone(snapshot), index, reading));
+    }
+}
+
+async fn look_up(
+    snapshot: Arc<RoutingSnapshot>,
+    index: usize,
+    endpoint: Arc<str>,
+    resources: Vec<Arc<str>>,
+) {
+    let Some((cluster, overload)) = snapshot.overloads().nth(index) else {
+        return;
+    };
+    let lookup = Box::pin(ring_settings::look_up(
+        cluster, &endpoint, &resources, overload,
+    ));
+    if let Err(error) = lookup.await {
+        let endpoint = &*endpoint;
+        tracing::warn!(endpoint, %error, "cannot count the served versions of a resource");
     }
 }
 
@@ -124,8 +150,8 @@ async fn read(snapshot: Arc<RoutingSnapshot>, index: usize, reading: Reading) {
         match metrics {
             Ok(metrics) => {
                 overload.record_etcd_size(metrics.database(), now);
-                overload.record_resource_sizes(&metrics.objects, &metrics.bytes);
-                overload.record_etcd_objects(metrics.objects);
+                overload.record_resource_sizes(metrics.objects(), &metrics.bytes);
+                overload.record_etcd_objects(metrics.objects().clone());
             }
             Err(error) => overload.record_etcd_size(Err(error), now),
         }

@@ -48,7 +48,6 @@ pub(super) enum ScrapeError {
 #[derive(Debug, Default)]
 pub(super) struct Metrics {
     memory: MemoryReading,
-    pub(super) objects: BTreeMap<String, u64>,
     pub(super) bytes: BTreeMap<String, u64>,
 }
 
@@ -84,11 +83,15 @@ impl Metrics {
             "watch_cache_capacity" => insert_into(&mut memory.capacities),
             // Kubernetes 1.34 deprecates the first for the second.
             "apiserver_storage_objects" | "apiserver_resource_objects" => {
-                insert_into(&mut self.objects);
+                insert_into(&mut memory.objects);
             }
             RESOURCE_BYTES => insert_into(&mut self.bytes),
             _ => {}
         }
+    }
+
+    pub(super) fn objects(&self) -> &BTreeMap<String, u64> {
+        &self.memory.objects
     }
 
     /// The size of etcd's database.
@@ -130,7 +133,7 @@ apiserver_resource_objects{group="batch",resource="jobs"} 7
 apiserver_resource_objects{group="",resource="secrets"} 1.2e+06
 "#;
         let expected = [("jobs.batch".into(), 7), ("secrets".into(), 1_200_000)];
-        assert_eq!(parse(page).objects, BTreeMap::from(expected));
+        assert_eq!(*parse(page).objects(), BTreeMap::from(expected));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use http::header::ACCEPT;
-use http::{HeaderMap, Method, Response, Uri};
+use http::{HeaderMap, Method, Response, StatusCode, Uri};
 use http_body::Body as _;
 use serde_json::Value;
 use sluice_core::body::Body;
@@ -225,7 +225,10 @@ impl<B: Backend> Backend for Queued<B> {
             }
         };
         // The charge of a write that has failed is dropped, and so refunded.
-        if let Some(charge) = charge.filter(|_| response.status().is_success()) {
+        if let Some(mut charge) = charge.filter(|_| response.status().is_success()) {
+            if response.status() == StatusCode::CREATED {
+                charge.set_created();
+            }
             exchange.trace.set_memory_charge(charge);
         }
         // The response to a dry run is not the client's, so it must not set the price.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use sluice_core::mode::Mode;
 
@@ -14,6 +15,8 @@ pub struct ControlPlaneLimits {
     pub memory: BTreeMap<Arc<str>, MemoryLimit>,
     /// In bytes, from mirror pods. The policy's `etcd.quota` overrides it.
     pub etcd_quota: Option<u64>,
+    /// The longest `--request-timeout` that a mirror pod sets.
+    pub request_timeout: Option<Duration>,
     /// Why a number is unknown and how to supply it, in words for `status`. Empty if all are known.
     pub notes: Vec<String>,
 }
@@ -23,6 +26,10 @@ impl Overload {
     pub fn set_control_plane(&self, limits: ControlPlaneLimits) {
         *self.control_plane.lock() = limits;
         self.apply_limits();
+        // Nobody is held back before the first reading, which starts after a tick.
+        if self.memory.lock().needs_ticks() {
+            self.loaded.notify_waiters();
+        }
     }
 
     /// Combines the settings with the limits; to be called after either has changed.
@@ -34,7 +41,7 @@ impl Overload {
             Mode::Enforce => settings.mode,
             mode => mode,
         };
-        self.memory.lock().apply(mode, &limits.memory);
+        self.memory.lock().apply(mode, &limits);
         let mut space = self.space.lock();
         let by_default = EtcdSettings::new(None, settings.mode);
         let etcd = settings.etcd.or(limits.etcd_quota.map(|_| by_default));

@@ -444,7 +444,7 @@ impl Overload {
         // wakes it.
         let loaded = self.loaded.notified();
         let is_idle = self.pools().iter().all(|(_, it)| it.lock().is_idle());
-        if is_idle && !self.memory.lock().has_waiting_writes() {
+        if is_idle && !self.memory.lock().needs_ticks() {
             loaded.await;
         }
     }
@@ -455,7 +455,7 @@ impl Overload {
             let usable = usable(subset.as_deref());
             pool.lock().tick(&usable, now);
         }
-        self.memory.lock().admit_waiting(now);
+        self.memory.lock().tick(now);
     }
 
     /// The endpoints that are due for a probe; to be called after each [`Overload::tick`]. The caller

@@ -33,11 +33,11 @@ pub(super) fn seats_of(bytes: u64) -> u64 {
     OBJECT_SEATS_MAX.min(1 + more)
 }
 
-/// About the size of an object of `seats`, or 0 for one seat, which stands for any small size.
+/// The least size of an object of `seats`, or 0 for one seat, which stands for any small size.
 pub(super) fn bytes_of(seats: u64) -> u64 {
     match seats {
         0 | 1 => 0,
-        _ => ONE_SEAT_BYTES + (seats - 1) * BYTES_PER_SEAT,
+        _ => ONE_SEAT_BYTES + (seats - 2) * BYTES_PER_SEAT,
     }
 }
 

@@ -1,6 +1,7 @@
 //! What one control-plane node and its pods say about its apiserver and its etcd.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use sluice_policy::overload::MemoryLimit;
 
@@ -32,6 +33,7 @@ pub(super) struct Apiserver {
     pub(super) port: u16,
     /// The first of its `--etcd-servers`.
     pub(super) etcd_url: Option<String>,
+    pub(super) request_timeout: Option<Duration>,
     limit: Option<u64>,
 }
 
@@ -132,8 +134,11 @@ impl Apiserver {
         let servers = container.flag("etcd-servers");
         let etcd_url = servers.and_then(|urls| urls.split(',').next());
         let of_pod = pod.spec.resources.limits.memory();
+        let timeout = container.flag("request-timeout");
+        let timeout = timeout.and_then(|text| text.parse::<jiff::SignedDuration>().ok());
         Apiserver {
             port,
+            request_timeout: timeout.and_then(|timeout| timeout.try_into().ok()),
             etcd_url: etcd_url.map(str::to_owned),
             limit: container.resources.limits.memory().or(of_pod),
         }

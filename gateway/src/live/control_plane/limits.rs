@@ -113,6 +113,10 @@ pub(super) fn derive(sources: &Sources, known: &Known, urls: &[Arc<str>]) -> Con
         limits.notes.extend(note);
         return limits;
     };
+    let apiservers = hosts.iter().filter_map(|host| host.apiserver.as_ref());
+    limits.request_timeout = apiservers
+        .filter_map(|apiserver| apiserver.request_timeout)
+        .max();
     if sources.memory_limit == Source::MirrorPods {
         add_memory_limits(&mut limits, known, urls);
     }

@@ -121,6 +121,7 @@ fn each_endpoint_gets_the_limit_of_its_own_pod() {
         ]
         .into(),
         etcd_quota: Some(2 * GIB),
+        request_timeout: None,
         notes: Vec::new(),
     };
     let mut known = known(&[node(1), node(2)], &pods);
@@ -149,6 +150,16 @@ fn apiserver_without_a_limit_gets_its_node_whatever_others_request() {
     let limits = limits(&mut known(&[unreported], &pods), &[FIRST]);
     assert!(limits.memory.is_empty());
     assert_note(&limits, &[FIRST, "node cp-1", "apiserverMemory.limit"]);
+}
+
+#[test]
+fn longest_request_timeout_counts() {
+    let pods = [
+        mirror("kube-apiserver", 1, &["--request-timeout=2m30s"]),
+        mirror("kube-apiserver", 2, &["--request-timeout", "90s"]),
+    ];
+    let limits = limits(&mut known(&[node(1), node(2)], &pods), &[FIRST]);
+    assert_eq!(limits.request_timeout, Some(Duration::from_secs(150)));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use serde_json::json;
 use sluice_core::runtime::clock;
 
 use super::*;
-use crate::overload::Settings;
+use crate::overload::{ControlPlaneLimits, Settings};
 use crate::test_request as request;
 
 const MB: u64 = 1_000_000;
@@ -369,4 +369,26 @@ fn the_largest_resources_are_ranked_by_bytes_or_else_by_objects() {
             ["leases", 5000, null]
         ])
     );
+}
+
+#[test]
+fn a_found_quota_applies_unless_a_key_or_the_database_contradicts_it() {
+    let by_default = Settings::new("default", Duration::from_secs(10));
+    let overload = Overload::new("prod", by_default, Arc::default(), clock::now());
+    let quota = || overload.etcd_status().map(|it| (it.quota_bytes, it.mode));
+    assert_eq!(quota(), None);
+    overload.set_control_plane(ControlPlaneLimits {
+        etcd_quota: Some(2000 * MB),
+        ..ControlPlaneLimits::default()
+    });
+    assert_eq!(quota(), Some((Some(2000 * MB), "enforce".to_owned())));
+
+    assert!(overload.start_etcd_reading(clock::now()));
+    overload.record_etcd_size(Ok::<_, io::Error>(3000 * MB), clock::now());
+    assert_eq!(quota(), Some((None, "off".to_owned())));
+    assert!(overload.notes()[0].contains("etcd.quota"));
+
+    overload.apply(settings(8000 * MB, Mode::Observe));
+    assert_eq!(quota(), Some((Some(8000 * MB), "observe".to_owned())));
+    assert!(overload.notes().is_empty());
 }

@@ -9,17 +9,22 @@ use sluice_core::mode::Mode;
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
+use sluice_kube::is_built_in_group;
 use sluice_objects::resource::qualified;
 use tokio::sync::oneshot;
 
-use super::budget::{Ticket, Write};
+use super::budget::Ticket;
+use super::load::Write;
 use crate::overload::etcd::write_refusal;
 use crate::overload::sizes::bytes_of;
 use crate::overload::{Caller, Overload, Permit};
 
 /// The memory of a decoded object for each byte of its JSON, with the collector's headroom. Custom
 /// objects take 14 to 19.
-pub(super) const STRUCTURED_FACTOR: u64 = 18;
+const CUSTOM_FACTOR: u64 = 16;
+/// The same for built-in objects, which are structs and not maps. It leaves room for a response in
+/// protobuf, which is smaller than JSON.
+const BUILT_IN_FACTOR: u64 = 8;
 /// The same for Secrets and `ConfigMaps`, which are a few long strings.
 const STRINGS_FACTOR: u64 = 2;
 /// What the watch cache keeps beside each version.
@@ -27,7 +32,7 @@ const VERSION_BYTES: u64 = 1024;
 /// An apiserver rejects a larger body, whatever length a client declares.
 const BODY_BYTES_MAX: u64 = 3 << 20;
 
-/// A rejected write has already waited, and room returns every second.
+/// A rejected write has already waited, and room returns every few seconds.
 const RETRY_AFTER_SECONDS: u64 = 5;
 
 #[derive(Debug)]
@@ -36,11 +41,9 @@ enum State {
     Uncharged,
     Waiting {
         ticket: Ticket,
-        turn: oneshot::Receiver<Instant>,
+        turn: oneshot::Receiver<()>,
     },
-    Charged {
-        slot: Instant,
-    },
+    Charged,
 }
 
 /// A write's part of the allowance. Dropping it before [`MemoryCharge::send`] refunds it.
@@ -49,7 +52,6 @@ pub struct MemoryCharge {
     overload: Arc<Overload>,
     user: Arc<UserInfo>,
     write: Write,
-    resource: String,
     factor: u64,
     /// The least that a change stores, if the response will not show the whole object.
     hidden_bytes: u64,
@@ -59,7 +61,7 @@ pub struct MemoryCharge {
     state: State,
 }
 
-/// The size of a request's object by earlier responses; 0 if it is small or unknown.
+/// The least size of a request's object by earlier responses; 0 if it is small or unknown.
 fn known_bytes(permit: &Permit) -> u64 {
     let pool = permit.pool.lock();
     let object = permit.id.and_then(|id| pool.object_of(id));
@@ -82,35 +84,49 @@ impl Overload {
             // No watch cache keeps Events.
             ("" | "events.k8s.io", "events") => return None,
             ("", "secrets" | "configmaps") => STRINGS_FACTOR,
-            _ => STRUCTURED_FACTOR,
+            // Each field of a schema is a large struct.
+            ("apiextensions.k8s.io", _) => CUSTOM_FACTOR,
+            (group, _) if is_built_in_group(group) => BUILT_IN_FACTOR,
+            _ => CUSTOM_FACTOR,
         };
-        if !self.is_stored(info) || !self.may_hold(info, caller) || !self.memory.lock().is_active()
-        {
+        let is_spared = !self.is_stored(info) || !self.may_hold(info, caller);
+        if is_spared || self.memory.lock().apiservers.is_empty() {
             return None;
         }
         let body_bytes = caller.payload.body_bytes;
         let bytes = known_bytes(permit).max(body_bytes.unwrap_or(0).min(BODY_BYTES_MAX));
-        let client = self.hasher.hash_one(&caller.user.name);
-        let mut cost = bytes * factor + VERSION_BYTES;
+        let mut write = Write {
+            client: self.hasher.hash_one(&caller.user.name),
+            resource: qualified(info.resource(), info.group()).into(),
+            cost: bytes * factor + VERSION_BYTES,
+            is_change: info.verb() != Verb::Create,
+        };
         let mut budget = self.memory.lock();
         // Seats do not tell small objects apart, and a patch does not carry its object.
         if info.verb() == Verb::Patch || body_bytes.is_none() {
-            cost = cost.max(budget.last_cost(client));
+            write.cost = write.cost.max(budget.usual_cost(&write));
         }
-        let write = Write { client, cost };
-        let slot = budget.try_charge(write, now);
+        let is_admitted = budget.try_admit(&write, now);
         let is_observed = budget.mode == Mode::Observe;
+        let needs_ticks = budget.needs_ticks();
         drop(budget);
+        if needs_ticks {
+            // An idle policy ticks only once a second, and readings start after a tick.
+            self.loaded.notify_waiters();
+        }
         Some(MemoryCharge {
             overload: Arc::clone(self),
             user: Arc::clone(caller.user),
             write,
-            resource: qualified(info.resource(), info.group()),
             factor,
             hidden_bytes: if caller.payload.is_partial { bytes } else { 0 },
             is_observed,
             is_sent: false,
-            state: slot.map_or(State::Uncharged, |slot| State::Charged { slot }),
+            state: if is_admitted {
+                State::Charged
+            } else {
+                State::Uncharged
+            },
         })
     }
 }
@@ -135,19 +151,20 @@ impl MemoryCharge {
         }
         let mut budget = self.overload.memory.lock();
         budget.would_hold += u64::from(self.is_observed);
-        let slot = budget.charge(self.write, now);
-        self.state = State::Charged { slot };
+        budget.admit(&self.write, now);
+        self.state = State::Charged;
     }
 
     fn note_hold(&self, now: Instant) {
         let mut budget = self.overload.memory.lock();
-        let is_first = budget.hold(self.write, &self.user, now);
+        let is_first = budget.clients.hold(self.write.client, &self.user, now);
         let mode = budget.mode.as_str();
         drop(budget);
         if is_first {
             tracing::warn!(
                 cluster = &*self.overload.cluster,
                 client = self.user.name.as_str(),
+                resource = &*self.write.resource,
                 mode,
                 "holding back writes for an apiserver's memory"
             );
@@ -161,15 +178,15 @@ impl MemoryCharge {
     pub async fn wait(&mut self) -> Result<(), Refusal> {
         let now = clock::now();
         self.note_hold(now);
-        let (ticket, turn) = self.overload.memory.lock().enqueue(self.write, now);
+        let (ticket, turn) = self.overload.memory.lock().enqueue(self.write.clone(), now);
         self.state = State::Waiting { ticket, turn };
         // An idle policy ticks only once a second, and waiting writes start after a tick.
         self.overload.loaded.notify_waiters();
         let max_wait = self.overload.settings().max_wait;
         if let State::Waiting { turn, .. } = &mut self.state
-            && let Ok(Ok(slot)) = tokio::time::timeout(max_wait, turn).await
+            && let Ok(Ok(())) = tokio::time::timeout(max_wait, turn).await
         {
-            self.state = State::Charged { slot };
+            self.state = State::Charged;
         }
         self.leave_queue();
         if self.is_over_allowance() {
@@ -183,8 +200,9 @@ impl MemoryCharge {
     fn leave_queue(&mut self) {
         if let State::Waiting { ticket, turn } = &mut self.state {
             self.overload.memory.lock().leave(*ticket);
-            let slot = turn.try_recv();
-            self.state = slot.map_or(State::Uncharged, |slot| State::Charged { slot });
+            self.state = turn
+                .try_recv()
+                .map_or(State::Uncharged, |()| State::Charged);
         }
     }
 
@@ -208,23 +226,26 @@ impl MemoryCharge {
         result
     }
 
-    /// Corrects the charge by the bytes of the response, which are 0 if the write changed nothing.
-    pub fn record(mut self, bytes: u64, now: Instant) {
-        let cost = match bytes {
-            0 => 0,
-            _ => bytes.max(self.hidden_bytes) * self.factor + VERSION_BYTES,
-        };
-        self.settle(cost, now);
+    /// Notes that the response was `201 Created`, so that the write has left no old version.
+    pub fn set_created(&mut self) {
+        self.write.is_change = false;
     }
 
-    fn settle(&mut self, cost: u64, now: Instant) {
-        if let State::Charged { slot } = std::mem::replace(&mut self.state, State::Uncharged) {
+    /// Corrects the charge by the bytes of the response, which are 0 if the write changed nothing.
+    pub fn record(mut self, bytes: u64, now: Instant) {
+        let cost = bytes.max(self.hidden_bytes) * self.factor + VERSION_BYTES;
+        self.settle((bytes > 0).then_some(cost), now);
+    }
+
+    /// `cost` is `None` if nothing was stored.
+    fn settle(&mut self, cost: Option<u64>, now: Instant) {
+        if let State::Charged = std::mem::replace(&mut self.state, State::Uncharged) {
+            let stored = cost.map(|cost| Write {
+                cost,
+                ..self.write.clone()
+            });
             let mut budget = self.overload.memory.lock();
-            budget.settle(self.write, slot, cost, now);
-            // An apiserver may store an abandoned write after the next reading.
-            if cost > 0 && !self.is_sent {
-                budget.count_change(&self.resource, cost, slot);
-            }
+            budget.settle(&self.write, stored.as_ref(), now);
         }
     }
 }
@@ -232,7 +253,6 @@ impl MemoryCharge {
 impl Drop for MemoryCharge {
     fn drop(&mut self) {
         self.leave_queue();
-        let cost = if self.is_sent { self.write.cost } else { 0 };
-        self.settle(cost, clock::now());
+        self.settle(self.is_sent.then_some(self.write.cost), clock::now());
     }
 }

@@ -1,22 +1,24 @@
 //! Keeps writes from filling an apiserver's memory.
 //!
-//! The caller supplies readings of each apiserver. `apiserver` turns them into an allowance for the
-//! writes of one `window`, `budget` shares that between clients, and `charge` follows one write.
-//! `refunds` takes back the writes that a reading shows to have changed nothing.
+//! The caller supplies readings of each apiserver. `limit` finds the free memory in one, and `ring`
+//! the state of a resource's watch cache. `apiserver` decides from both whether a write of this
+//! gateway's `load` has room. `budget` queues the others fairly between `clients`, and `charge`
+//! follows one write.
 
 mod apiserver;
 mod budget;
 mod charge;
+mod clients;
 mod limit;
-mod refunds;
-mod window;
+mod load;
+mod ring;
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -104,6 +106,8 @@ pub struct MemoryReading {
     pub versions: BTreeMap<String, u64>,
     /// The number of versions that it keeps, likewise.
     pub capacities: BTreeMap<String, u64>,
+    /// The number of objects, likewise.
+    pub objects: BTreeMap<String, u64>,
 }
 
 impl Overload {
@@ -122,20 +126,15 @@ impl Overload {
         reading: Result<MemoryReading, impl std::error::Error>,
         now: Instant,
     ) {
-        let state = |budget: &Budget| {
-            let apiserver = budget.apiserver(endpoint)?;
-            Some((apiserver.status(endpoint, now), apiserver.is_full()))
-        };
+        let reading = reading.map_err(|error| error.to_string());
         let mut budget = self.memory.lock();
-        let before = state(&budget);
-        budget.finish_reading(endpoint, reading.map_err(|error| error.to_string()), now);
-        let after = state(&budget);
+        let apiserver = budget.apiservers.get(endpoint);
+        let was_readable = apiserver.is_some_and(|apiserver| apiserver.error.is_none());
+        let new_error = reading.as_ref().err().filter(|_| was_readable).cloned();
+        budget.finish_reading(endpoint, reading, now);
         drop(budget);
-        let Some(((before, was_full), (after, is_full))) = before.zip(after) else {
-            return;
-        };
-        let cluster = &*self.cluster;
-        if let (None, Some(error)) = (&before.error, &after.error) {
+        if let Some(error) = new_error {
+            let cluster = &*self.cluster;
             tracing::warn!(
                 cluster,
                 endpoint,
@@ -143,17 +142,26 @@ impl Overload {
                 "cannot read an apiserver's memory"
             );
         }
-        if is_full && !was_full {
-            tracing::warn!(
-                cluster,
-                endpoint,
-                used_bytes = after.used_bytes,
-                limit_bytes = after.limit_bytes,
-                "an apiserver has no memory for more writes"
-            );
-        } else if was_full && !is_full {
-            tracing::info!(cluster, endpoint, "an apiserver has memory for more writes");
+    }
+
+    /// The heavily written resources whose served versions to count now, as `resource[.group]`; to be
+    /// called when a reading starts. The caller passes each count to
+    /// [`Overload::record_served_versions`].
+    #[must_use]
+    pub fn start_version_lookups(&self, now: Instant) -> Vec<Arc<str>> {
+        self.memory.lock().start_lookups(now)
+    }
+
+    /// Takes the number of versions in which `resource` is served.
+    pub fn record_served_versions(&self, resource: &str, versions: u64) {
+        if let Some(load) = self.memory.lock().loads.get_mut(resource) {
+            load.served_versions = versions;
         }
+    }
+
+    /// Takes the `--request-timeout` in an apiserver's `/flagz`; `None` for the default or less.
+    pub fn record_request_timeout(&self, timeout: Option<Duration>) {
+        self.memory.lock().timeout_of_flagz = timeout;
     }
 
     pub(super) fn memory_status(&self, now: Instant) -> MemoryStatus {

@@ -1,4 +1,4 @@
-//! Single writes through the public interface. `loads` tests the allowance against a `model`.
+//! Single writes through the public interface. `loads` tests both rules against a `model`.
 
 mod limits;
 mod loads;
@@ -6,67 +6,85 @@ mod model;
 
 use std::io;
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
 use http::Method;
 use sluice_core::identity::UserInfo;
+use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 
-use super::budget::{WAITING_MAX, Write};
+use super::budget::WAITING_MAX;
+use super::load::Write;
 use super::*;
 use crate::overload::etcd::WRITERS_MAX;
-use crate::overload::{Caller, ControlPlaneLimits, EtcdSettings, Settings};
+use crate::overload::{Caller, ControlPlaneLimits, Settings};
 use crate::test_request as request;
 
 const MB: u64 = 1_000_000;
 const LIMIT: u64 = 3460 * MB;
+const NEARLY_FULL: u64 = LIMIT / 10 * 9 - 400 * MB;
 const MAX_WAIT: Duration = Duration::from_secs(10);
 const ENDPOINT: &str = "https://a";
+const WORKFLOWS: &str = "workflows.example.com";
 const WORKFLOW: &str = "/apis/example.com/v1/namespaces/a/workflows/b";
 
-fn user(name: &str) -> Arc<UserInfo> {
-    Arc::new(UserInfo {
-        name: name.to_owned(),
-        ..UserInfo::default()
-    })
-}
-
-fn limits(memory: u64) -> ControlPlaneLimits {
+fn limits(limit: MemoryLimit) -> ControlPlaneLimits {
     ControlPlaneLimits {
-        memory: [(ENDPOINT.into(), MemoryLimit::Configured(memory))].into(),
+        memory: [(ENDPOINT.into(), limit)].into(),
         ..ControlPlaneLimits::default()
     }
 }
 
-fn read(overload: &Overload, endpoint: &str, used: u64) {
+/// The ring of workflows has 100 places.
+fn read_ring(overload: &Overload, endpoint: &str, used: u64, received: u64) {
     let _ = overload.start_memory_readings(Some(endpoint), clock::now());
     let reading = MemoryReading {
         resident: used,
         next_gc: used,
-        versions: [("leases.coordination.k8s.io".to_owned(), 1)].into(),
+        versions: [(WORKFLOWS.to_owned(), received)].into(),
+        capacities: [(WORKFLOWS.to_owned(), 100)].into(),
         ..MemoryReading::default()
     };
     overload.record_memory(endpoint, Ok::<_, io::Error>(reading), clock::now());
 }
 
-/// A policy whose apiserver is so full that only 108 MB may be written before the next reading.
-fn nearly_full(mode: Mode) -> Arc<Overload> {
+fn read(overload: &Overload, endpoint: &str, used: u64) {
+    read_ring(overload, endpoint, used, 0);
+}
+
+fn policy(mode: Mode, limits: ControlPlaneLimits) -> Arc<Overload> {
     let mut settings = Settings::new("default", MAX_WAIT);
     settings.mode = mode;
     let overload = Overload::new("prod", settings, Arc::default(), clock::now());
-    overload.set_control_plane(limits(LIMIT));
-    read(&overload, ENDPOINT, LIMIT / 10 * 9);
+    overload.set_control_plane(limits);
     Arc::new(overload)
 }
 
-/// An update of 1 MB, which costs 18 MB if it is structured.
-fn charge(overload: &Arc<Overload>, client: &str, uri: &str) -> Option<MemoryCharge> {
-    let user = user(client);
+/// A policy whose apiserver is so full that only 100 MB may be written before the next reading.
+fn nearly_full(mode: Mode) -> Arc<Overload> {
+    let overload = policy(mode, limits(MemoryLimit::Configured(LIMIT)));
+    read(&overload, ENDPOINT, NEARLY_FULL);
+    overload
+}
+
+fn charge_of(
+    overload: &Arc<Overload>,
+    client: &str,
+    info: &RequestInfo,
+    bytes: u64,
+) -> Option<MemoryCharge> {
+    let user = Arc::new(UserInfo {
+        name: client.to_owned(),
+        ..UserInfo::default()
+    });
     let mut caller = Caller::new(&user, Ipv4Addr::LOCALHOST.into());
-    caller.payload.body_bytes = Some(MB);
-    let info = request(Method::PUT, uri);
-    let entry = overload.enter(&info, caller, clock::now());
-    overload.charge_memory(&info, caller, &entry.permit, clock::now())
+    caller.payload.body_bytes = Some(bytes);
+    let entry = overload.enter(info, caller, clock::now());
+    overload.charge_memory(info, caller, &entry.permit, clock::now())
+}
+
+/// An update of 1 MB, which costs 16 MB if it is of a custom object.
+fn charge(overload: &Arc<Overload>, client: &str, uri: &str) -> Option<MemoryCharge> {
+    charge_of(overload, client, &request(Method::PUT, uri), MB)
 }
 
 /// Stores until a write finds no room, and returns that one.
@@ -81,101 +99,88 @@ fn fill(overload: &Arc<Overload>, client: &str) -> MemoryCharge {
     panic!("the allowance has no end");
 }
 
+/// The megabytes that all clients have been charged, or wait for.
 fn written(overload: &Overload) -> u64 {
-    overload.memory.lock().written(clock::now()) / MB
+    let budget = overload.memory.lock();
+    let clients = budget.clients.table.values();
+    clients
+        .map(|client| client.demand(clock::now()))
+        .sum::<u64>()
+        / MB
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_write_is_charged_by_its_structure_and_corrected_by_its_response() {
     let overload = nearly_full(Mode::Enforce);
-    let secret = charge(&overload, "a", "/api/v1/namespaces/a/secrets/b");
-    assert_eq!(written(&overload), 2);
-    drop(secret);
-    assert_eq!(written(&overload), 0, "a failed write is refunded");
+    for (uri, cost) in [
+        ("/api/v1/namespaces/a/secrets/b", 2),
+        ("/api/v1/namespaces/a/pods/b", 8),
+    ] {
+        let failed = charge(&overload, "a", uri);
+        assert_eq!(written(&overload), cost);
+        drop(failed);
+        assert_eq!(written(&overload), 0, "a failed write is refunded");
+    }
 
     let unchanged = charge(&overload, "a", WORKFLOW).unwrap();
-    assert_eq!(written(&overload), 18);
+    assert_eq!(written(&overload), 16);
     unchanged.record(0, clock::now());
     assert_eq!(written(&overload), 0);
 
     let larger = charge(&overload, "a", WORKFLOW).unwrap();
     larger.record(2 * MB, clock::now());
-    assert_eq!(written(&overload), 36);
+    assert_eq!(written(&overload), 32);
 
     let mut abandoned = charge(&overload, "a", WORKFLOW).unwrap();
     let sent = abandoned.send(std::future::pending::<()>());
-    assert!(tokio::time::timeout(MAX_WAIT, sent).await.is_err());
+    assert!(tokio::time::timeout(Duration::ZERO, sent).await.is_err());
     drop(abandoned);
-    assert_eq!(written(&overload), 54, "it may have been stored");
+    assert_eq!(written(&overload), 48, "it may have been stored");
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_writes_that_change_nothing_explain_no_rise_and_use_up_nothing() {
+async fn a_ring_that_cannot_double_holds_only_its_own_changes_and_only_while_that_is_so() {
     let overload = nearly_full(Mode::Enforce);
-    for _ in 0..100 {
-        let running = charge(&overload, "resync", WORKFLOW).unwrap();
-        for _ in 0..3 {
-            let charge = charge(&overload, "resync", WORKFLOW).unwrap();
-            assert!(!charge.is_over_allowance());
-            charge.record(MB, clock::now());
-        }
-        tokio::time::advance(Duration::from_secs(1)).await;
-        // Decoding these objects takes memory, but the watch cache receives none of them.
-        read(&overload, ENDPOINT, LIMIT / 100 * 94);
-        drop(running);
-    }
+    let is_held = |uri| charge(&overload, "a", uri).unwrap().is_over_allowance();
+    drop(fill(&overload, "a"));
+    tokio::time::advance(Duration::from_secs(10)).await;
+    read_ring(&overload, ENDPOINT, NEARLY_FULL, 87);
+    let running = charge(&overload, "b", WORKFLOW);
+    assert!(is_held(WORKFLOW), "a write without a response counts");
+    drop(running);
+    assert!(!is_held(WORKFLOW));
+
+    read_ring(&overload, ENDPOINT, NEARLY_FULL, 95);
+    assert!(is_held(WORKFLOW));
+    assert!(!is_held("/apis/example.com/v1/namespaces/a/reports/b"));
+    read_ring(&overload, ENDPOINT, LIMIT / 10, 95);
+    assert!(!is_held(WORKFLOW));
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_that_are_still_running_make_room_for_more() {
+async fn applies_that_create_their_objects_are_not_held_for_the_ring() {
     let overload = nearly_full(Mode::Enforce);
-    let mut running = Vec::new();
-    for _ in 0..8 {
-        running.extend([(); 4].map(|()| charge(&overload, "a", WORKFLOW).unwrap()));
-        read(&overload, ENDPOINT, LIMIT / 10 * 9);
+    for received in 1..100 {
+        let mut apply = charge(&overload, "sync", WORKFLOW).unwrap();
+        assert!(!apply.is_over_allowance(), "{received}");
+        apply.set_created();
+        apply.record(MB, clock::now());
+        tokio::time::advance(Duration::from_millis(100)).await;
+        read_ring(&overload, ENDPOINT, NEARLY_FULL, received);
     }
-    assert!(!running.iter().any(MemoryCharge::is_over_allowance));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_small_rise_holds_a_writer_back_only_if_its_watch_cache_grows() {
-    for (versions, capacity, percent, rise, is_held) in [
-        (1000, 400, 85, 200 * MB, false),
-        (1000, 400, 85, 500 * MB, true),
-        (1000, 400, 93, 200 * MB, true),
-        (1000, 800, 85, 200 * MB, true),
-        (0, 400, 85, 200 * MB, true),
-    ] {
-        let overload = nearly_full(Mode::Enforce);
-        let read = |received: u64, capacity: u64, heap: u64| {
-            let _ = overload.start_memory_readings(Some(ENDPOINT), clock::now());
-            let of_workflows = |count| [("workflows.example.com".to_owned(), count)].into();
-            let reading = MemoryReading {
-                resident: LIMIT / 100 * percent,
-                next_gc: heap,
-                versions: of_workflows(versions + received),
-                capacities: of_workflows(capacity),
-                ..MemoryReading::default()
-            };
-            overload.record_memory(ENDPOINT, Ok::<_, io::Error>(reading), clock::now());
-        };
-        read(1, 400, 2400 * MB);
-        let has_been_held = (1..75).any(|second| {
-            let charge = charge(&overload, "steady", WORKFLOW).unwrap();
-            let is_held = charge.is_over_allowance();
-            charge.record(MB, clock::now());
-            read(
-                1 + second,
-                capacity,
-                2400 * MB + rise.min(second * 100 * MB),
-            );
-            is_held
-        });
-        assert_eq!(
-            has_been_held, is_held,
-            "{versions} {capacity} {percent} {rise}"
-        );
-    }
+async fn only_heavily_written_resources_are_looked_up_once_a_minute() {
+    let overload = nearly_full(Mode::Enforce);
+    let map = charge(&overload, "a", "/api/v1/namespaces/a/configmaps/b");
+    map.unwrap().record(1000, clock::now());
+    drop(fill(&overload, "a"));
+    let due_after =
+        |seconds| overload.start_version_lookups(clock::now() + Duration::from_secs(seconds));
+    assert_eq!(due_after(0), [Arc::<str>::from(WORKFLOWS)]);
+    assert!(due_after(59).is_empty());
+    assert_eq!(due_after(60).len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -206,7 +211,7 @@ async fn a_write_waits_until_a_reading_makes_room_or_gets_a_429() {
     assert_eq!((status.delayed, status.rejected), (1, 1));
 
     let mut charge = fill(&overload, "heavy");
-    let reading = async { read(&overload, ENDPOINT, LIMIT / 10 * 9) };
+    let reading = async { read(&overload, ENDPOINT, NEARLY_FULL) };
     let (waited, ()) = tokio::join!(biased; charge.wait(), reading);
     assert!(waited.is_ok());
     let later = clock::now() + Duration::from_secs(60);
@@ -219,15 +224,15 @@ async fn a_client_that_leaves_while_it_waits_is_not_charged() {
         let overload = nearly_full(Mode::Enforce);
         let mut charge = fill(&overload, "heavy");
         let before = written(&overload);
-        let wait = tokio::time::timeout(MAX_WAIT / 2, charge.wait());
+        let wait = tokio::time::timeout(Duration::ZERO, charge.wait());
         assert!(wait.await.is_err());
         if gets_turn {
-            read(&overload, ENDPOINT, LIMIT / 10 * 9);
+            read(&overload, ENDPOINT, NEARLY_FULL);
             assert!(written(&overload) > before);
         }
         drop(charge);
         assert_eq!(written(&overload), before);
-        assert!(!overload.memory.lock().has_waiting_writes());
+        assert_eq!(overload.memory.lock().queue.len(), 0);
     }
 }
 
@@ -257,7 +262,7 @@ async fn observe_mode_only_counts() {
 #[tokio::test(start_paused = true)]
 async fn the_fullest_apiserver_decides_and_an_unknown_one_is_not_read() {
     let overload = nearly_full(Mode::Enforce);
-    let mut both = limits(LIMIT);
+    let mut both = limits(MemoryLimit::Configured(LIMIT));
     both.memory
         .insert("https://b".into(), MemoryLimit::Derived(10 * LIMIT));
     overload.set_control_plane(both);
@@ -276,36 +281,25 @@ async fn a_hundred_thousand_clients_stay_within_the_bounds() {
     let overload = nearly_full(Mode::Enforce);
     let mut budget = overload.memory.lock();
     let now = clock::now();
+    let write = |client: u64, resource: &str| Write {
+        client,
+        resource: resource.into(),
+        cost: MB,
+        is_change: true,
+    };
     for client in 0..100_000 {
-        let write = Write { client, cost: MB };
-        if budget.try_charge(write, now).is_none() {
-            budget.enqueue(write, now);
+        let failed = write(client, &format!("missing-{client}"));
+        budget.admit(&failed, now);
+        budget.settle(&failed, None, now);
+    }
+    let mut admitted = 0;
+    for client in 0..100_000 {
+        if budget.try_admit(&write(client, WORKFLOWS), now) {
+            admitted += 1;
+        } else {
+            budget.enqueue(write(client, WORKFLOWS), now);
         }
     }
-    let (clients, waiting) = budget.table_sizes();
-    assert!(clients <= WRITERS_MAX && waiting == WAITING_MAX);
-    assert!(budget.written(now) < 150 * MB);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_found_quota_applies_unless_a_key_or_the_database_contradicts_it() {
-    let overload = nearly_full(Mode::Enforce);
-    let quota = || overload.etcd_status().map(|it| (it.quota_bytes, it.mode));
-    assert_eq!(quota(), None);
-    overload.set_control_plane(ControlPlaneLimits {
-        etcd_quota: Some(2000 * MB),
-        ..ControlPlaneLimits::default()
-    });
-    assert_eq!(quota(), Some((Some(2000 * MB), "enforce".to_owned())));
-
-    assert!(overload.start_etcd_reading(clock::now()));
-    overload.record_etcd_size(Ok::<_, io::Error>(3000 * MB), clock::now());
-    assert_eq!(quota(), Some((None, "off".to_owned())));
-    assert!(overload.notes()[0].contains("etcd.quota"));
-
-    let mut settings = Settings::new("default", MAX_WAIT);
-    settings.etcd = Some(EtcdSettings::new(Some(8000 * MB), Mode::Observe));
-    overload.apply(settings);
-    assert_eq!(quota(), Some((Some(8000 * MB), "observe".to_owned())));
-    assert!(overload.notes().is_empty());
+    assert!(budget.clients.table.len() <= WRITERS_MAX && admitted < 150);
+    assert_eq!((budget.loads.len(), budget.queue.len()), (1, WAITING_MAX));
 }

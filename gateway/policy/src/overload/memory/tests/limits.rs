@@ -4,10 +4,7 @@ use super::*;
 
 /// The memory in use and the limit that the status shows after `reading`.
 fn shown(overload: &Overload, limit: MemoryLimit, reading: MemoryReading) -> Option<(u64, u64)> {
-    overload.set_control_plane(ControlPlaneLimits {
-        memory: [(ENDPOINT.into(), limit)].into(),
-        ..ControlPlaneLimits::default()
-    });
+    overload.set_control_plane(limits(limit));
     let _ = overload.start_memory_readings(Some(ENDPOINT), clock::now());
     overload.record_memory(ENDPOINT, Ok::<_, io::Error>(reading), clock::now());
     let apiserver = overload.memory_status(clock::now()).apiservers.pop()?;

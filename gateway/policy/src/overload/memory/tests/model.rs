@@ -1,344 +1,308 @@
-//! A model of an apiserver's watch cache and of Go's collector, behind independent gateways.
+//! A simulation of the apiservers' rings and of Go's collector, behind independent gateways.
 
 use std::collections::VecDeque;
 
-use tokio::sync::oneshot;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, sleep_until};
 
-use super::super::budget::{Ticket, Write};
-use super::super::charge::STRUCTURED_FACTOR;
-use super::super::window::WINDOW;
+use super::super::ring::DEFAULT_WINDOW;
 use super::*;
+use crate::overload::TICK;
 
-const STEPS_PER_SECOND: u64 = 10;
-const STEP: Duration = Duration::from_millis(1000 / STEPS_PER_SECOND);
-const RING_MIN: usize = 100;
-const RING_MAX: usize = 100 * 1024;
 /// The program and its stacks.
-const OUTSIDE_HEAP: u64 = 200 * MB;
+const OUTSIDE_HEAP: u64 = 150 * MB;
 /// A write allocates this many times what stays of it.
 const GARBAGE_FACTOR: u64 = 15;
+const SEATS: usize = 8;
 
+#[derive(Default)]
+struct Ring {
+    /// When each was stored, and the live bytes that only the ring keeps.
+    versions: VecDeque<(Instant, u64)>,
+    doublings: u32,
+    received: u64,
+    objects: u64,
+}
+
+#[derive(Default)]
 pub(super) struct Process {
-    /// The live heap without the watch cache's versions.
-    pub(super) other_live: u64,
+    pub(super) live: u64,
     pub(super) go_limit: Option<u64>,
-    /// When each version was stored, and its live bytes.
-    ring: VecDeque<(Instant, u64)>,
-    capacity: usize,
-    ring_live: u64,
+    pub(super) is_gone: bool,
+    rings: BTreeMap<&'static str, Ring>,
     heap: u64,
     marked: u64,
     next_gc: u64,
-    pub(super) resident: u64,
+    resident: u64,
 }
 
 impl Process {
-    /// It rests at 1.7 GB.
-    pub(super) fn new() -> Self {
-        Process {
-            other_live: 750 * MB,
-            go_limit: None,
-            ring: VecDeque::new(),
-            capacity: RING_MIN,
-            ring_live: 0,
-            heap: 750 * MB,
-            marked: 750 * MB,
-            next_gc: 1500 * MB,
-            resident: 1500 * MB + OUTSIDE_HEAP,
-        }
+    /// One that has just started, and takes `resident` bytes.
+    pub(super) fn new(resident: u64) -> Self {
+        let mut process = Process::default();
+        process.rings.entry(WORKFLOWS).or_default();
+        process.live = (resident - OUTSIDE_HEAP) / 2;
+        process.resident = resident;
+        process.allocate(0);
+        process
     }
 
-    /// As `resizeCacheLocked` and `updateCache` do.
-    fn store(&mut self, live: u64, now: Instant) {
-        if self.ring.len() == self.capacity {
-            let age = |index: usize| now - self.ring[index].0;
-            if age(0) < WINDOW {
-                self.capacity = RING_MAX.min(self.capacity * 2);
-            } else if age(self.capacity - self.capacity / 4) > WINDOW {
-                self.capacity = RING_MIN.max(self.capacity / 2);
+    /// The new ring of workflows is empty, and counts in the old series.
+    pub(super) fn update_definition(&mut self) {
+        let ring = self.rings.get_mut(WORKFLOWS).unwrap();
+        self.live -= ring.versions.drain(..).map(|(_, live)| live).sum::<u64>();
+        ring.doublings = 0;
+    }
+
+    /// As `resizeCacheLocked` and `updateCache` do. The rings of a CRD's versions move together.
+    fn store(&mut self, crowd: Crowd, copies: u64, window: Duration) {
+        let ring = self.rings.entry(crowd.resource).or_default();
+        let length = ring.versions.len();
+        if length == 100 << ring.doublings {
+            if clock::since(ring.versions[0].0) < window {
+                ring.doublings += 1;
+            } else if clock::since(ring.versions[length - length / 4].0) > window {
+                ring.doublings = ring.doublings.saturating_sub(1);
             }
         }
-        while self.ring.len() >= self.capacity {
-            self.ring_live -= self.ring.pop_front().unwrap().1;
+        while ring.versions.len() >= 100 << ring.doublings {
+            self.live -= ring.versions.pop_front().unwrap().1;
         }
-        self.ring.push_back((now, live));
-        self.ring_live += live;
+        let live = crowd.bytes * crowd.real_factor / 2 * copies;
+        let old_version = if crowd.method == "PUT" { live } else { 0 };
+        ring.versions.push_back((clock::now(), old_version));
+        ring.received += copies;
+        ring.objects = ring.objects.max(crowd.objects);
+        self.live += live;
         self.allocate(live * GARBAGE_FACTOR);
     }
 
     fn allocate(&mut self, bytes: u64) {
         self.heap += bytes;
-        let reached = self.heap.min(self.next_gc);
-        self.resident = self.resident.max(reached + OUTSIDE_HEAP);
+        let touched = self.heap.min(self.next_gc) + OUTSIDE_HEAP;
+        self.resident = self.resident.max(touched);
         if self.heap >= self.next_gc {
-            self.marked = self.other_live + self.ring_live;
-            self.heap = self.marked;
-            let soft = self.go_limit.map_or(u64::MAX, |it| it - OUTSIDE_HEAP);
-            self.next_gc = soft.clamp(self.marked + self.marked / 10, 2 * self.marked);
+            self.marked = self.live;
+            self.heap = self.live;
+            let soft = self.go_limit.map_or(u64::MAX, |limit| limit - OUTSIDE_HEAP);
+            self.next_gc = soft.clamp(self.live + self.live / 10, 2 * self.live);
         }
     }
 
     /// Other requests allocate 10 MB a second, and the scavenger returns 2 MB.
-    fn idle(&mut self) {
-        self.allocate(10 * MB / STEPS_PER_SECOND);
+    fn idle_for_a_tick(&mut self) {
+        self.allocate(MB);
         if self.resident > self.next_gc + OUTSIDE_HEAP {
-            self.resident -= 2 * MB / STEPS_PER_SECOND;
+            self.resident -= MB / 5;
         }
     }
 
-    fn reading(&self) -> MemoryReading {
+    fn reading(&self, hides_rings: bool) -> MemoryReading {
+        let series = |value: fn(&Ring) -> u64| {
+            let rings = self.rings.iter().filter(|_| !hides_rings);
+            BTreeMap::from_iter(rings.map(|(name, ring)| ((*name).to_owned(), value(ring))))
+        };
         MemoryReading {
             resident: self.resident,
             next_gc: self.next_gc,
-            go_limit: self.go_limit.or(Some(u64::MAX / 2)),
+            go_limit: self.go_limit,
             live_heap: Some(self.marked),
-            ..MemoryReading::default()
+            database: None,
+            versions: series(|ring| ring.received),
+            capacities: series(|ring| 100 << ring.doublings),
+            objects: series(|ring| ring.objects),
         }
     }
 }
 
-/// Objects of one size.
+/// Workers that each make one write at a time, and follow `Retry-After`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Objects {
+pub(super) struct Crowd {
+    pub(super) resource: &'static str,
+    pub(super) method: &'static str,
     pub(super) bytes: u64,
-    /// The resident bytes for each of those, as the gateway estimates them and as they are.
-    pub(super) estimated: u64,
-    pub(super) real: u64,
+    /// The resident bytes for each byte of an object.
+    pub(super) real_factor: u64,
+    /// Those of its resource.
+    pub(super) objects: u64,
+    pub(super) accounts: u32,
+    pub(super) workers: u32,
+    /// From the start of a worker's write to that of its next.
+    pub(super) period: Duration,
+    pub(super) writes: u64,
+    /// The bytes of objects that an apiserver can store in a second.
+    pub(super) speed: u64,
 }
 
-impl Objects {
-    pub(super) fn structured(bytes: u64) -> Self {
-        Objects {
-            bytes,
-            estimated: STRUCTURED_FACTOR,
-            real: 15,
-        }
-    }
-
-    fn write(self, client: u64) -> Write {
-        let cost = self.bytes * self.estimated + 1024;
-        Write { client, cost }
-    }
-
-    fn live(self) -> u64 {
-        self.bytes * self.real / 2
-    }
+/// What a crowd has seen during [`Model::run`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Seen {
+    pub(super) stored: u64,
+    pub(super) delayed: u64,
+    pub(super) rejected: u64,
+    pub(super) last_write: Option<Instant>,
 }
 
-struct Gateway {
-    budget: Budget,
-    /// When the running scrape ends, and with what.
-    scrape: Option<(Instant, Result<MemoryReading, String>)>,
-}
-
-struct Worker {
-    client: u64,
-    objects: Objects,
-    /// The end of its wait, or of its sleep after a 429.
-    until: Instant,
-    waiting: Option<(Ticket, oneshot::Receiver<Instant>)>,
-}
-
-/// A client that writes so many objects a second, whatever happens.
-#[derive(Clone, Copy)]
-pub(super) struct Steady {
-    pub(super) objects: Objects,
-    pub(super) per_second: u64,
-    pub(super) bypasses: bool,
-}
-
-/// What has happened during [`Model::run`].
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     /// The highest resident size, as a percentage of the limit.
     pub(super) peak: u64,
-    /// The bytes of the storm's objects.
-    pub(super) stored: u64,
-    /// The writes of the steady client, and of the light one, that found no room.
-    pub(super) steady_held: u64,
-    pub(super) light_held: u64,
-    pub(super) storm_held: u64,
     pub(super) scrapes: u64,
+    /// In the order in which the crowds were added.
+    pub(super) crowds: BTreeMap<usize, Seen>,
 }
 
-pub(super) struct Model {
-    pub(super) process: Process,
-    pub(super) steady: Option<Steady>,
+#[derive(Default)]
+pub(super) struct State {
+    /// Each has its index as its endpoint.
+    pub(super) processes: Vec<Process>,
+    pub(super) limit: u64,
+    pub(super) request_timeout: Option<Duration>,
+    /// Those of the workflows beside the first.
+    pub(super) further_versions: u64,
     pub(super) scrape_time: Duration,
-    pub(super) has_metrics: bool,
-    /// The bytes of objects that the apiserver can store in a second.
-    pub(super) speed: u64,
-    limit: u64,
-    gateways: Vec<Gateway>,
-    workers: VecDeque<(usize, Worker)>,
-    now: Instant,
-    steps: u64,
+    pub(super) hides_rings: bool,
+    gateways: Vec<Arc<Overload>>,
+    /// The writes that each crowd has begun.
+    begun: Vec<u64>,
     outcome: Outcome,
-    user: Arc<UserInfo>,
 }
+
+/// Its workers end with the runtime. They write directly until [`Model::start_gateways`].
+#[derive(Clone, Default)]
+pub(super) struct Model(Arc<Mutex<State>>);
 
 impl Model {
-    /// No limit is known until [`Model::start_gateways`].
-    pub(super) fn new() -> Self {
-        Model {
-            process: Process::new(),
-            steady: None,
-            scrape_time: Duration::from_millis(500),
-            has_metrics: true,
-            speed: 4 * MB,
-            limit: LIMIT,
-            gateways: Vec::new(),
-            workers: VecDeque::new(),
-            now: clock::now(),
-            steps: 0,
-            outcome: Outcome::default(),
-            user: user("client"),
+    pub(super) fn new(resident: u64, limit: u64) -> Self {
+        let model = Model::default();
+        model.state().processes.push(Process::new(resident));
+        model.state().limit = limit;
+        model.state().scrape_time = Duration::from_millis(300);
+        model
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock()
+    }
+
+    /// They replace the first of those that run.
+    pub(super) fn start_gateways(&self, count: usize) {
+        let mut state = self.state();
+        let limit = MemoryLimit::Configured(state.limit);
+        let endpoints = (0..state.processes.len()).map(|index| (index.to_string().into(), limit));
+        let limits = ControlPlaneLimits {
+            memory: endpoints.collect(),
+            request_timeout: state.request_timeout,
+            ..ControlPlaneLimits::default()
+        };
+        let replaced = ..count.min(state.gateways.len());
+        let new = (0..count).map(|_| policy(Mode::Enforce, limits.clone()));
+        state.gateways.splice(replaced, new);
+    }
+
+    pub(super) fn add(&self, crowd: Crowd) {
+        let index = self.state().begun.len();
+        self.state().begun.push(0);
+        let seats = Arc::new(Semaphore::new(SEATS));
+        for number in 0..crowd.workers {
+            tokio::spawn(self.clone().work(crowd, index, number, Arc::clone(&seats)));
         }
     }
 
-    pub(super) fn start_gateways(&mut self, count: usize, limit: u64) {
-        self.limit = limit;
-        let start = |_| {
-            let mut budget = Budget::default();
-            budget.apply(Mode::Enforce, &limits(limit).memory);
-            let scrape = None;
-            Gateway { budget, scrape }
-        };
-        self.gateways = (0..count).map(start).collect();
+    pub(super) async fn run(&self, seconds: u64) -> Outcome {
+        let end = clock::now() + Duration::from_secs(seconds);
+        while clock::now() < end {
+            sleep(TICK).await;
+            let state = &mut *self.state();
+            for process in &mut state.processes {
+                process.idle_for_a_tick();
+                state.outcome.peak = state.outcome.peak.max(process.resident * 100 / state.limit);
+            }
+            for gateway in state.gateways.clone() {
+                self.tick(state, &gateway);
+            }
+        }
+        std::mem::take(&mut self.state().outcome)
     }
 
-    /// 200 workers write as fast as they can.
-    pub(super) fn start_storm(&mut self, objects: Objects, accounts: u64) {
-        let gateways = (0..self.gateways.len()).cycle();
-        let workers = (0..200).map(|number| Worker {
-            client: 2 + number % accounts,
-            objects,
-            until: self.now,
-            waiting: None,
-        });
-        self.workers = gateways.zip(workers).collect();
+    fn tick(&self, state: &mut State, gateway: &Arc<Overload>) {
+        let now = clock::now();
+        gateway.memory.lock().tick(now);
+        for endpoint in gateway.start_memory_readings(None, now) {
+            state.outcome.scrapes += 1;
+            if gateway
+                .start_version_lookups(now)
+                .contains(&WORKFLOWS.into())
+            {
+                gateway.record_served_versions(WORKFLOWS, 1 + state.further_versions);
+            }
+            let process = &state.processes[endpoint.parse::<usize>().unwrap()];
+            let (time, reading) = if process.is_gone {
+                (Duration::from_secs(20), Err(io::Error::other("timeout")))
+            } else {
+                (state.scrape_time, Ok(process.reading(state.hides_rings)))
+            };
+            let gateway = Arc::clone(gateway);
+            tokio::spawn(async move {
+                sleep(time).await;
+                gateway.record_memory(&endpoint, reading, clock::now());
+            });
+        }
     }
 
-    pub(super) fn stop_storm(&mut self) {
-        for (gateway, worker) in self.workers.drain(..) {
-            if let Some((ticket, mut turn)) = worker.waiting {
-                let budget = &mut self.gateways[gateway].budget;
-                budget.leave(ticket);
-                if let Ok(slot) = turn.try_recv() {
-                    budget.settle(worker.objects.write(worker.client), slot, 0, self.now);
+    fn note(&self, index: usize, change: impl FnOnce(&mut Seen)) {
+        change(self.state().outcome.crowds.entry(index).or_default());
+    }
+
+    async fn work(self, crowd: Crowd, index: usize, number: u32, seats: Arc<Semaphore>) {
+        sleep(crowd.period * number / crowd.workers).await;
+        let client = format!("{index}-{}", number % crowd.accounts);
+        let (resource, group) = crowd.resource.split_once('.').unwrap();
+        let uri = format!("/apis/{group}/v1/namespaces/a/{resource}/b");
+        let info = request(crowd.method.parse().unwrap(), &uri);
+        while self.state().begun[index] < crowd.writes {
+            let next = clock::now() + crowd.period;
+            self.state().begun[index] += 1;
+            let (seat, charge) = loop {
+                let seat = seats.acquire().await;
+                let gateways = self.state().gateways.clone();
+                let gateway = gateways.iter().cycle().nth(number as usize);
+                let charge = gateway.and_then(|it| charge_of(it, &client, &info, crowd.bytes));
+                let mut charge = match charge {
+                    Some(charge) if charge.is_over_allowance() => charge,
+                    admitted => break (seat, admitted),
+                };
+                drop(seat);
+                self.note(index, |seen| seen.delayed += 1);
+                if charge.wait().await.is_ok() {
+                    break (seats.acquire().await, Some(charge));
                 }
-            }
+                self.note(index, |seen| seen.rejected += 1);
+                sleep(Duration::from_secs(5)).await;
+            };
+            sleep(Duration::from_millis(
+                crowd.bytes * SEATS as u64 * 1000 / crowd.speed,
+            ))
+            .await;
+            self.store(crowd, index);
+            charge
+                .into_iter()
+                .for_each(|charge| charge.record(crowd.bytes, clock::now()));
+            drop(seat);
+            sleep_until(next.into()).await;
         }
     }
 
-    pub(super) fn run(&mut self, seconds: u64) -> Outcome {
-        for _ in 0..seconds * STEPS_PER_SECOND {
-            self.now += STEP;
-            self.steps += 1;
-            self.process.idle();
-            self.scrape();
-            self.write_steadily();
-            self.storm();
-            let percent = self.process.resident * 100 / self.limit;
-            self.outcome.peak = self.outcome.peak.max(percent);
+    fn store(&self, crowd: Crowd, index: usize) {
+        self.note(index, |seen| seen.stored += 1);
+        self.note(index, |seen| seen.last_write = Some(clock::now()));
+        let state = &mut *self.state();
+        let copies = 1 + state.further_versions * u64::from(crowd.resource == WORKFLOWS);
+        let timeout = state.request_timeout.unwrap_or_default();
+        let window = DEFAULT_WINDOW.max(timeout + Duration::from_secs(15));
+        for process in &mut state.processes {
+            process.store(crowd, copies, window);
         }
-        std::mem::take(&mut self.outcome)
-    }
-
-    fn scrape(&mut self) {
-        let now = self.now;
-        for gateway in &mut self.gateways {
-            gateway.budget.admit_waiting(now);
-            if let Some((_, reading)) = gateway.scrape.take_if(|(end, _)| *end <= now) {
-                gateway.budget.finish_reading(ENDPOINT, reading, now);
-            }
-            if !gateway.budget.start_readings(None, now).is_empty() {
-                let reading = self.has_metrics.then(|| self.process.reading());
-                let reading = reading.ok_or_else(|| "down".to_owned());
-                gateway.scrape = Some((now + self.scrape_time, reading));
-                self.outcome.scrapes += 1;
-            }
-        }
-    }
-
-    /// Whether a write passes the first gateway at once. It is charged in any case.
-    fn passes(&mut self, write: Write) -> bool {
-        let Some(Gateway { budget, .. }) = self.gateways.first_mut() else {
-            return true;
-        };
-        let passed = budget.try_charge(write, self.now);
-        let slot = passed.unwrap_or_else(|| {
-            budget.hold(write, &self.user, self.now);
-            budget.charge(write, self.now)
-        });
-        budget.settle(write, slot, write.cost, self.now);
-        passed.is_some()
-    }
-
-    fn write_steadily(&mut self) {
-        // Five small `ConfigMaps` a second, which have a watch cache of their own.
-        let light = Write {
-            client: 0,
-            cost: 2000,
-        };
-        if self.steps.is_multiple_of(2) && !self.passes(light) {
-            self.outcome.light_held += 1;
-        }
-        let Some(steady) = self.steady else { return };
-        let due = |steps: u64| steps * steady.per_second / STEPS_PER_SECOND;
-        for _ in due(self.steps - 1)..due(self.steps) {
-            if !steady.bypasses && !self.passes(steady.objects.write(1)) {
-                self.outcome.steady_held += 1;
-            }
-            self.process.store(steady.objects.live(), self.now);
-        }
-    }
-
-    fn storm(&mut self) {
-        let mut stored = 0;
-        for _ in 0..self.workers.len() {
-            if stored >= self.speed / STEPS_PER_SECOND {
-                break;
-            }
-            let (gateway, mut worker) = self.workers.pop_front().unwrap();
-            if self.is_admitted(gateway, &mut worker) {
-                self.process.store(worker.objects.live(), self.now);
-                stored += worker.objects.bytes;
-            }
-            self.workers.push_back((gateway, worker));
-        }
-        self.outcome.stored += stored;
-    }
-
-    fn is_admitted(&mut self, gateway: usize, worker: &mut Worker) -> bool {
-        let now = self.now;
-        let budget = &mut self.gateways[gateway].budget;
-        let write = worker.objects.write(worker.client);
-        if let Some((ticket, turn)) = &mut worker.waiting {
-            if let Ok(slot) = turn.try_recv() {
-                budget.settle(write, slot, write.cost, now);
-                worker.waiting = None;
-                worker.until = now;
-                return true;
-            }
-            if now >= worker.until {
-                budget.leave(*ticket);
-                worker.waiting = None;
-                worker.until = now + Duration::from_secs(5);
-            }
-            return false;
-        }
-        if now < worker.until {
-            return false;
-        }
-        if let Some(slot) = budget.try_charge(write, now) {
-            budget.settle(write, slot, write.cost, now);
-            return true;
-        }
-        self.outcome.storm_held += 1;
-        budget.hold(write, &self.user, now);
-        worker.waiting = Some(budget.enqueue(write, now));
-        worker.until = now + MAX_WAIT;
-        false
     }
 }
