@@ -232,7 +232,7 @@ impl Nodes {
             self.families.node(n),
             self.families.ranges()
         );
-        let mut command = enter(&self.holders[n], self.parts.path("kube-apiserver"));
+        let mut command = self.on_node(n, self.parts.path("kube-apiserver"));
         command.args(flags.split(' ')).args(more);
         let name = format!("apiserver-{n}");
         let dir = self.dir.path();
@@ -282,14 +282,20 @@ impl Nodes {
         assert_eq!(response.status, 201, "{response:?}");
     }
 
+    /// A program on a node. In a dual-stack cluster, it can resolve the nodes' names.
+    fn on_node(&self, n: usize, program: impl AsRef<std::ffi::OsStr>) -> Command {
+        if !self.families.is_dual() {
+            return enter(&self.holders[n], program);
+        }
+        let script = r#"mount --bind hosts /etc/hosts && exec "$0" "$@""#;
+        let mut command = enter(&self.holders[n], "unshare");
+        command.args(["--mount", "sh", "-c", script]).arg(program);
+        command
+    }
+
     /// `sluice` on a node, with arguments separated by spaces.
     pub(super) fn command(&self, n: usize, arguments: &str) -> Command {
-        let mut command = enter(&self.holders[n], binary());
-        if self.families.is_dual() {
-            let script = r#"mount --bind hosts /etc/hosts && exec "$0" "$@""#;
-            command = enter(&self.holders[n], "unshare");
-            command.args(["--mount", "sh", "-c", script]).arg(binary());
-        }
+        let mut command = self.on_node(n, binary());
         command.args(arguments.split(' '));
         command.current_dir(self.dir.path());
         command
