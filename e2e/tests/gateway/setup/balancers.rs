@@ -126,4 +126,5 @@ async fn a_node_is_no_balancer_for_a_published_service(plane: &K3sLikeCluster) {
         is_complete.then_some(()).ok_or(report)
     })
     .await;
+    plane.kubectl.ok_with(&["delete", "-f", "-"], &objects);
 }
