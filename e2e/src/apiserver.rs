@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::client::Client;
+use crate::host::Host;
 use crate::metrics::Metrics;
 use crate::parts::Parts;
 use crate::pki::{Authority, Leaf};
@@ -160,7 +161,15 @@ impl Apiserver {
 
     /// Starts the process without waiting for it to be ready.
     pub fn start(&mut self) {
-        let mut command = Command::new(&self.binary);
+        self.start_as(Command::new(&self.binary));
+    }
+
+    /// Like [`Apiserver::start`], on another host.
+    pub fn start_on(&mut self, host: &Host) {
+        self.start_as(host.command(&self.binary));
+    }
+
+    fn start_as(&mut self, mut command: Command) {
         command.args(&self.args);
         self.process = Some(Process::start(&self.name, &self.dir, &mut command));
     }

@@ -153,7 +153,17 @@ impl Client {
     /// # Errors
     /// When the connection or the handshake fails.
     pub async fn http2(&self) -> Result<Http2, ClientError> {
-        let stream = self.connect_tls("h2").await?;
+        self.http2_over(self.connect_tls("h2").await?).await
+    }
+
+    /// Starts HTTP/2 on a connection from [`Client::connect_tls`].
+    ///
+    /// # Errors
+    /// When the handshake fails.
+    pub async fn http2_over(
+        &self,
+        stream: tokio_rustls::client::TlsStream<TcpStream>,
+    ) -> Result<Http2, ClientError> {
         let (sender, driver) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
         tokio::spawn(driver);
         Ok(Http2::new(sender, self))

@@ -13,6 +13,7 @@ pub mod etcd;
 pub mod fake;
 mod freshness;
 pub mod history;
+pub mod host;
 pub mod kubectl;
 pub mod lease;
 pub mod lines;

@@ -14,6 +14,7 @@ mod deploy;
 mod dev;
 mod discovery;
 mod exec;
+mod fallback;
 mod front;
 mod guards;
 mod inputs;
