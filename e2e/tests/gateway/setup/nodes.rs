@@ -11,7 +11,9 @@ use std::time::Duration;
 use rcgen::{ExtendedKeyUsagePurpose, SanType};
 use serde_json::{Value, json};
 use sluice_e2e::client::Client;
+use sluice_e2e::host::{Host, create_bridge};
 use sluice_e2e::kubectl::Kubectl;
+use sluice_e2e::namespace::ip;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::pki::{Authority, Leaf};
 use sluice_e2e::process::{Process, eventually};
@@ -72,8 +74,7 @@ pub(super) struct Nodes {
     pub(super) families: Families,
     // Fields drop in order: the processes go before their directory.
     apiservers: [Option<Process>; 2],
-    /// Each keeps a namespace alive.
-    holders: Vec<Process>,
+    hosts: Vec<Host>,
     _store: Process,
     parts: Parts,
     pub(super) ca: Authority,
@@ -88,46 +89,14 @@ fn succeed(command: &mut Command) {
     assert!(output.status.success(), "{command:?}: {output:?}");
 }
 
-fn ip(arguments: &str) {
-    succeed(Command::new("ip").args(arguments.split(' ')));
-}
-
-fn enter(holder: &Process, program: impl AsRef<std::ffi::OsStr>) -> Command {
-    let mut command = Command::new("nsenter");
-    let target = format!("--target={}", holder.id());
-    command.args(["--net", &target]).arg(program);
-    command
-}
-
-async fn add_node(dir: &std::path::Path, n: usize) -> Process {
-    let mut command = Command::new("unshare");
-    let holder = Process::start("holder", dir, command.args(["--net", "sleep", "900"]));
-    let pid = holder.id();
-    eventually("the namespace", LIMIT, || async {
-        let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap();
-        (name == "sleep\n").then_some(()).ok_or(name)
-    })
-    .await;
-    ip(&format!(
-        "link add name node{n} type veth peer name eth0 netns {pid}"
-    ));
-    ip(&format!("link set node{n} master br0 up"));
-    let address = format!("address add {}/24 dev eth0", NODES[n]);
-    for arguments in ["link set lo up", &address, "link set eth0 up"] {
-        succeed(enter(&holder, "ip").args(arguments.split(' ')));
-    }
-    holder
-}
-
-fn add_ipv6(dir: &std::path::Path, holders: &[Process]) {
+fn add_ipv6(dir: &std::path::Path, hosts: &[Host]) {
     ip("address add fd00:77::1/64 dev br0 nodad");
-    let mut hosts = String::new();
-    for (n, holder) in holders.iter().enumerate() {
-        let address = format!("address add {}/64 dev eth0 nodad", NODES_V6[n]);
-        succeed(enter(holder, "ip").args(address.split(' ')));
-        hosts += &format!("{} node-{n}\n{} node-{n}\n", NODES[n], NODES_V6[n]);
+    let mut names = String::new();
+    for (n, host) in hosts.iter().enumerate() {
+        host.ip(&format!("address add {}/64 dev eth0 nodad", NODES_V6[n]));
+        names += &format!("{} node-{n}\n{} node-{n}\n", NODES[n], NODES_V6[n]);
     }
-    fs::write(dir.join("hosts"), hosts).unwrap();
+    fs::write(dir.join("hosts"), names).unwrap();
 }
 
 fn serving(ca: &Authority, name: &str, addresses: &[&str]) -> Leaf {
@@ -150,12 +119,10 @@ impl Nodes {
         let parts = Parts::require(&["kube-apiserver", "kubectl"]);
         let dir = tempfile::tempdir().unwrap();
         let at = dir.path();
-        ip("link add name br0 type bridge");
-        ip(&format!("address add {BRIDGE}/24 dev br0"));
-        ip("link set br0 up");
-        let holders = vec![add_node(at, 0).await, add_node(at, 1).await];
+        create_bridge(BRIDGE);
+        let hosts = vec![Host::add(at, NODES[0]).await, Host::add(at, NODES[1]).await];
         if families != Families::V4 {
-            add_ipv6(at, &holders);
+            add_ipv6(at, &hosts);
         }
         let ca = Authority::new(at, "ca");
         fs::write(at.join("ca.key"), ca.key_pem()).unwrap();
@@ -190,7 +157,7 @@ impl Nodes {
         let mut nodes = Nodes {
             families,
             apiservers: [None, None],
-            holders,
+            hosts,
             _store: store,
             kubectl: Kubectl::with_config(&parts, at, &at.join("admin.conf")),
             parts,
@@ -260,7 +227,7 @@ impl Nodes {
 
     /// Runs `ip` on a node.
     pub(super) fn ip(&self, n: usize, arguments: &str) {
-        succeed(enter(&self.holders[n], "ip").args(arguments.split(' ')));
+        self.hosts[n].ip(arguments);
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
@@ -285,10 +252,10 @@ impl Nodes {
     /// A program on a node. In a dual-stack cluster, it can resolve the nodes' names.
     fn on_node(&self, n: usize, program: impl AsRef<std::ffi::OsStr>) -> Command {
         if !self.families.is_dual() {
-            return enter(&self.holders[n], program);
+            return self.hosts[n].command(program);
         }
         let script = r#"mount --bind hosts /etc/hosts && exec "$0" "$@""#;
-        let mut command = enter(&self.holders[n], "unshare");
+        let mut command = self.hosts[n].command("unshare");
         command.args(["--mount", "sh", "-c", script]).arg(program);
         command
     }
