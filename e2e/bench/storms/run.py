@@ -15,6 +15,7 @@ from dataclasses import asdict, fields
 from pathlib import Path
 
 from crowds import Load
+from fallbacks import FALLBACK_STORMS, FallbackServers, enter_namespace
 from fixtures import fixture
 from harness.plane import Plane, PlaneError
 from loads import DEFAULT_STORMS, STORMS, bystanders
@@ -35,7 +36,7 @@ def measure(servers: Servers, name: str, setup: str, number: int, seconds: int, 
     storm_crowds = STORMS[name](servers.tokens)
     peak_mib = dict.fromkeys(servers.names(), 0)
     kills = 0
-    with fixture(name, plane, servers.api):
+    with fixture(name, plane, servers.api), servers.observing(name):
         setup_seconds = round(time.monotonic() - began)
         stored_before = servers.stored_bytes()
         window_began = time.monotonic()
@@ -91,8 +92,9 @@ def parse_arguments() -> argparse.Namespace:
     flags.add_argument("--seconds", type=int, default=45, help="the length of a storm; shorter ones only try the benchmark itself")
     flags.add_argument("--restart-after", type=float, default=math.inf, metavar="SECONDS", help="kill the gateways then, and start them again")
     flags.add_argument("--show", action="store_true", help="print status, overload and cache status after each storm")
+    flags.add_argument("--fallbacks", action="store_true", help=f"fail if a storm causes a fallback; default storms: {', '.join(FALLBACK_STORMS)}")
     args = flags.parse_args()
-    args.storms = list(dict.fromkeys(args.storms or DEFAULT_STORMS))
+    args.storms = list(dict.fromkeys(args.storms or (FALLBACK_STORMS if args.fallbacks else DEFAULT_STORMS)))
     if unknown := set(args.storms) - set(STORMS):
         flags.error(f"unknown storm {unknown.pop()}: use {', '.join(STORMS)}")
     chosen = args.setups.split(",")
@@ -100,6 +102,8 @@ def parse_arguments() -> argparse.Namespace:
         flags.error(f"unknown setup {unknown.pop()}: use {', '.join(SETUPS)}")
     # The direct runs come first, because the verdicts of the others depend on them.
     args.setups = [setup for setup in SETUPS if setup in chosen]
+    if args.fallbacks and set(args.setups) - {"direct"} != {"front"}:
+        flags.error("--fallbacks needs one gateway: use --setups front or direct,front")
     if min(args.rounds, args.direct_rounds, args.seconds) < 1:
         flags.error("each number must be at least 1")
     args.sluice = os.path.abspath(os.environ.get("SLUICE", "target/release/sluice"))
@@ -110,12 +114,14 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> int:
     args = parse_arguments()
+    if args.fallbacks:
+        enter_namespace()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     _, descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
     runs: list[Run] = [run for run in args.direct_from if run.seconds == args.seconds]
     with Plane(args.sluice) as plane:
-        servers = Servers(plane)
+        servers = FallbackServers(plane) if args.fallbacks else Servers(plane)
         for number in range(1, max(args.rounds, args.direct_rounds) + 1):
             for name in args.storms:
                 for setup in args.setups:
@@ -128,7 +134,10 @@ def main() -> int:
                     print(json.dumps({"verdict": verdict(run, runs), **asdict(run)}), flush=True)
                     if args.show:
                         servers.show_gateways()
-    return 0 if print_table(args.storms, runs) else 1
+    holds = print_table(args.storms, runs)
+    if isinstance(servers, FallbackServers):
+        holds &= servers.print_fallbacks()
+    return 0 if holds else 1
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ import shutil
 import subprocess
 import sys
 import time
-from contextlib import closing
+from contextlib import AbstractContextManager, closing, nullcontext
 from functools import partial
 from http.client import HTTPConnection
 from signal import SIGKILL
@@ -26,14 +26,14 @@ EXPECTED_COUNTS = {"/pods": PODS, f"{GROUP}/endpoints": ENDPOINTS}
 
 
 class Servers:
-    def __init__(self, plane: Plane) -> None:
+    def __init__(self, plane: Plane, *apiserver_flags: str) -> None:
         self.plane = plane
         self.data = filled_data()
         plane.issue("node", "/O=system:nodes/CN=system:node:node-0")
         plane.issue("script", "/O=system:masters/CN=script")
         shutil.copytree(self.data, plane.dir / "store.data")
         self.etcd = plane.start_store(is_metastore=False)
-        self.api = plane.start_apiserver("apiserver", self.etcd, *APISERVER_FLAGS)
+        self.api = plane.start_apiserver("apiserver", self.etcd, *APISERVER_FLAGS, *apiserver_flags)
         self.load_caches()
         resting_mib = plane.resident_mib("apiserver")
         self.node_mib = int(os.environ.get("NODE_MIB") or 0)
@@ -87,16 +87,26 @@ class Servers:
         counts = {f"{group}/{resource}": float(count) for group, resource, count in OBJECT_COUNT.findall(page)}
         return all(counts.get(resource) == expected for resource, expected in EXPECTED_COUNTS.items())
 
+    def write_site(self) -> None:
+        self.plane.write_site([self.api], free_port(), free_port())
+
+    def apply(self, *files: str) -> None:
+        # With these flags kubectl reads no OpenAPI document, which the apiserver would keep for a storm.
+        self.plane.run(part("kubectl"), "--kubeconfig", self.plane.kubeconfig(self.api), "--cache-dir=kubectl", "apply", "--server-side",
+                       "--validate=false", *(f"--filename={file}" for file in files))
+
+    def start_gateway(self, name: str, is_single: bool) -> int:
+        """Returns its client port."""
+        return self.plane.start_site_copy(name, is_single=is_single)
+
     def start_gateways(self, count: int) -> None:
         plane = self.plane
         if not (plane.dir / "site").exists():
-            plane.write_site([self.api], free_port(), free_port())
+            self.write_site()
             plane.tune_site()
-        # With these flags kubectl reads no OpenAPI document, which the apiserver would keep for a storm.
-        plane.run(part("kubectl"), "--kubeconfig", plane.kubeconfig(self.api), "--cache-dir=kubectl", "apply", "--server-side",
-                  "--validate=false", "-f", "site/rbac.yaml", "-f", "site/admission.yaml")
+        self.apply("site/rbac.yaml", "site/admission.yaml")
         for number in range(1, count + 1):
-            self.ports[f"gateway-{number}"] = plane.start_site_copy(f"gateway-{number}", is_single=count == 1)
+            self.ports[f"gateway-{number}"] = self.start_gateway(f"gateway-{number}", is_single=count == 1)
         for name, port in self.ports.items():
             plane.wait_ready(name, port)
         waiting = set(self.ports.values())
@@ -119,6 +129,10 @@ class Servers:
             response = connection.getresponse()
             response.read()
             return response.getheader("x-sluice-origin") == "cache"
+
+    def observing(self, storm: str) -> AbstractContextManager[None]:
+        """Encloses a storm, for a subclass that measures more."""
+        return nullcontext()
 
     def stored_bytes(self) -> float:
         """The size of all revisions that etcd has written since it started. Responses do not always show it."""
