@@ -98,7 +98,7 @@ impl Apiserver {
             return false;
         };
         let cost = load.mean_cost(Some(write.cost), ring.measured, now) * load.copies() as f64;
-        let capacity = ring.affordable_capacity(cost, usage);
+        let capacity = ring.affordable_capacity(cost, usage.heap);
         let left = ring.writes_left(capacity);
         let allowance = left / PARTS;
         let unseen = *self.unseen.writes.get(&write.resource).unwrap_or(&0);
@@ -194,6 +194,7 @@ impl Apiserver {
                 received: reading.versions.get(&resource).copied().unwrap_or(0),
                 capacity,
                 cost: whole(cost.round()),
+                free: self.usage.map_or(0, |usage| usage.free_for_doubling),
             };
             ring.objects = reading.objects.get(&resource).copied().unwrap_or(0);
             ring.record(point, window, load.map_or(1, Load::copies));

@@ -4,8 +4,6 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use super::limit::Usage;
-
 /// An apiserver doubles a ring that covers less than its *window*, which is at least this time.
 pub(super) const DEFAULT_WINDOW: Duration = Duration::from_secs(75);
 /// An apiserver halves a ring that covers more than so many windows.
@@ -31,6 +29,8 @@ pub(super) struct Point {
     pub(super) capacity: u64,
     /// The mean cost of the versions since the previous point.
     pub(super) cost: u64,
+    /// The memory that a doubling may add.
+    pub(super) free: u64,
 }
 
 /// The counts are writes of all clients, up to the newest point.
@@ -40,6 +40,7 @@ pub(super) struct Ring {
     points: VecDeque<Point>,
     capacity: f64,
     capacity_max: f64,
+    free: u64,
     in_window: f64,
     in_last_third: f64,
     in_previous_window: f64,
@@ -89,6 +90,9 @@ impl Ring {
         let inside = self.points.partition_point(|it| it.at + window <= last.at);
         let recent = self.points.range(inside.saturating_sub(1)..);
         self.capacity = recent.map(|point| point.capacity).max().unwrap_or(0) as f64;
+        // The heap's goal falls whenever held writers pause, and rises again with their garbage.
+        let free = self.points.range(inside..).map(|point| point.free);
+        self.free = free.min().unwrap_or(0);
         self.capacity_max = CAPACITY_MAX * window.div_duration_f64(DEFAULT_WINDOW);
         self.evicted_cost = self.oldest_cost(last, copies).unwrap_or(0);
     }
@@ -124,9 +128,9 @@ impl Ring {
 
     /// The largest capacity that it can fill with versions of `cost`, within the free memory.
     /// No metric says how full it is, so only the versions of this window count as present.
-    pub(super) fn affordable_capacity(&self, cost: f64, usage: Usage) -> f64 {
+    pub(super) fn affordable_capacity(&self, cost: f64, heap: u64) -> f64 {
         // The cost is an estimate, but the versions that are there cannot take more than the heap.
-        let cost = cost.min(usage.heap as f64 / self.measured.min(self.capacity).max(1.0));
+        let cost = cost.min(heap as f64 / self.measured.min(self.capacity).max(1.0));
         let present = self.in_window.min(self.capacity);
         let mut capacity = self.capacity.max(1.0);
         while capacity < self.capacity_max {
@@ -135,7 +139,7 @@ impl Ring {
             if self.objects as f64 > capacity {
                 filled = filled.min(self.objects as f64);
             }
-            if (filled - present) * cost > usage.free_for_doubling as f64 {
+            if (filled - present) * cost > self.free as f64 {
                 return capacity;
             }
             capacity *= 2.0;

@@ -154,6 +154,9 @@ async fn a_ring_that_cannot_double_holds_only_its_own_changes_and_only_while_tha
     assert!(is_held(WORKFLOW));
     assert!(!is_held("/apis/example.com/v1/namespaces/a/reports/b"));
     read_ring(&overload, ENDPOINT, LIMIT / 10, 95);
+    assert!(is_held(WORKFLOW), "the heap may rise again");
+    tokio::time::advance(Duration::from_secs(75)).await;
+    read_ring(&overload, ENDPOINT, LIMIT / 10, 190);
     assert!(!is_held(WORKFLOW));
 }
 
