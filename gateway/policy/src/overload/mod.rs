@@ -451,11 +451,13 @@ impl Overload {
 
     /// Adjusts the limits. `usable` returns the endpoints that get the requests of a subset.
     pub fn tick(&self, usable: impl Fn(Option<&str>) -> Vec<Arc<str>>, now: Instant) {
+        let mut serving = Vec::new();
         for (subset, pool) in self.pools() {
             let usable = usable(subset.as_deref());
             pool.lock().tick(&usable, now);
+            serving.extend(usable);
         }
-        self.memory.lock().tick(now);
+        self.memory.lock().tick(&serving, now);
     }
 
     /// The endpoints that are due for a probe; to be called after each [`Overload::tick`]. The caller

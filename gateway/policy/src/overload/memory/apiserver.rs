@@ -20,9 +20,6 @@ const READ_EVERY_WHEN_ALERT: Duration = Duration::from_secs(10);
 const READ_EVERY_WHEN_SHORT: Duration = Duration::from_secs(2);
 /// While writes use up their allowance, and a reading will bring much more.
 const READ_EVERY_WHEN_GROWING: Duration = Duration::from_millis(500);
-/// Only a reading renews an allowance, so nobody is held back for one that takes longer. It is half
-/// the default `maxWait`.
-const READING_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// A reading hands out this part of what is left, so that four gateways need not coordinate. The
 /// next one is due once the same part of that allowance is used.
@@ -51,7 +48,7 @@ struct Unseen {
 #[derive(Debug, Default)]
 pub(super) struct Apiserver {
     pub(super) limit: Option<MemoryLimit>,
-    /// From the last reading, if that has succeeded.
+    /// From the last reading that succeeded, unless two have failed since.
     usage: Option<Usage>,
     /// Whether that reading has shown that the limit is wrong.
     pub(super) exceeds_limit: bool,
@@ -64,6 +61,8 @@ pub(super) struct Apiserver {
     /// From `tried_at` to the next reading.
     pause: Duration,
     pub(super) error: Option<String>,
+    /// Whether the gateway has stopped sending it requests.
+    pub(super) is_down: bool,
 }
 
 impl Apiserver {
@@ -77,7 +76,9 @@ impl Apiserver {
         now: Instant,
     ) -> Option<Shortage> {
         let began = self.reading.as_ref().map_or(now, |(began, _)| *began);
-        let usage = self.usage.filter(|_| now < began + READING_TIME_MAX)?;
+        // Only a reading renews an allowance, so writers must not wait for a host that is gone.
+        let is_silent = self.error.is_some() || now >= began + READ_EVERY_WHEN_SHORT;
+        let usage = self.usage.filter(|_| !(self.is_down && is_silent))?;
         let of_ring = self.could_double(write, load, usage, now);
         let added = self.added_by(write, load);
         let allowance = whole(usage.free as f64 / PARTS);
@@ -166,18 +167,19 @@ impl Apiserver {
             return;
         };
         self.tried_at = Some(now);
-        self.unseen = unseen;
         let reading = match reading {
             Ok(reading) => reading,
             Err(error) => {
-                self.usage = None;
-                self.pause = match self.error.replace(error) {
-                    None => READ_EVERY_WHEN_GROWING,
-                    Some(_) => READ_EVERY_WHEN_ALERT,
-                };
+                self.pause = READ_EVERY_WHEN_GROWING;
+                if self.error.replace(error).is_some() {
+                    self.pause = READ_EVERY_WHEN_ALERT;
+                    self.usage = None;
+                    self.unseen = unseen;
+                }
                 return;
             }
         };
+        self.unseen = unseen;
         self.error = None;
         self.pause = READ_EVERY;
         self.usage = self.limit.and_then(|limit| limit.usage(&reading));

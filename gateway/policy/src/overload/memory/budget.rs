@@ -90,11 +90,13 @@ impl Budget {
         !self.queue.is_empty() || self.apiservers.values().any(Apiserver::needs_ticks)
     }
 
-    pub(in crate::overload) fn tick(&mut self, now: Instant) {
-        if !self.queue.is_empty() {
-            self.apiservers
-                .values_mut()
-                .for_each(|it| it.read_soon(true));
+    /// `serving` are the endpoints that get requests.
+    pub(in crate::overload) fn tick(&mut self, serving: &[Arc<str>], now: Instant) {
+        for (endpoint, apiserver) in &mut self.apiservers {
+            apiserver.is_down = !serving.contains(endpoint);
+            if !self.queue.is_empty() {
+                apiserver.read_soon(true);
+            }
         }
         self.admit_waiting(MISSES_MAX, now);
     }

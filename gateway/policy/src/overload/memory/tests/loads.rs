@@ -79,7 +79,7 @@ async fn a_storm_of_ten_minutes_fits_and_keeps_storing() {
     for (gateways, bytes, accounts, real_factor, speed, scrape_time) in [
         (1, 35_000, 1, 15, 4, 300),
         (1, 200_000, 40, 17, 40, 3000),
-        (3, 35_000, 1, 17, 4, 3000),
+        (3, 35_000, 1, 17, 4, 6000),
         (3, 200_000, 40, 15, 4, 300),
     ] {
         let storm = Crowd {

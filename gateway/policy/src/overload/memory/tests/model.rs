@@ -228,7 +228,9 @@ impl Model {
 
     fn tick(&self, state: &mut State, gateway: &Arc<Overload>) {
         let now = clock::now();
-        gateway.memory.lock().tick(now);
+        let serving = (0..state.processes.len()).filter(|index| !state.processes[*index].is_gone);
+        let serving = Vec::from_iter(serving.map(|index| index.to_string().into()));
+        gateway.memory.lock().tick(&serving, now);
         for endpoint in gateway.start_memory_readings(None, now) {
             state.outcome.scrapes += 1;
             if gateway
