@@ -24,6 +24,8 @@ const READ_EVERY_WHEN_GROWING: Duration = Duration::from_millis(500);
 /// A reading hands out this part of what is left, so that four gateways need not coordinate. The
 /// next one is due once the same part of that allowance is used.
 const PARTS: f64 = 4.0;
+/// A gateway that has not been seen to make more of a resource's writes may be one of three.
+const SHARE_MIN: f64 = 1.0 / 3.0;
 /// Writes below this part of the limit bring no reading forward for the memory that they take.
 const HEAVY_PARTS: u64 = 256;
 /// Free memory below this part of the limit is not worth the most frequent readings.
@@ -101,7 +103,7 @@ impl Apiserver {
         let cost = load.mean_cost(Some(write.cost), ring.measured, now) * load.copies() as f64;
         let capacity = ring.affordable_capacity(cost, usage.heap);
         let left = ring.writes_left(capacity);
-        let allowance = left / PARTS;
+        let allowance = left / PARTS * ring.share.max(SHARE_MIN);
         let unseen = *self.unseen.writes.get(&write.resource).unwrap_or(&0);
         if unseen as f64 > (allowance / PARTS).max(0.0) {
             self.read_soon(left < capacity / PARTS);
@@ -200,6 +202,7 @@ impl Apiserver {
             };
             ring.objects = reading.objects.get(&resource).copied().unwrap_or(0);
             ring.record(point, window, load.map_or(1, Load::copies));
+            ring.share = load.map_or(0.0, |load| load.share_of(ring.measured, now));
             self.rings.insert(resource, ring);
         }
     }

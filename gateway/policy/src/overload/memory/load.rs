@@ -79,6 +79,11 @@ impl Load {
         costs / writes.max(all_writes / COUNTED_PARTS).max(1.0)
     }
 
+    /// This gateway's part of `all_writes`, which are those of every writer in [`DEFAULT_WINDOW`].
+    pub(super) fn share_of(&self, all_writes: f64, now: Instant) -> f64 {
+        (self.stored.get(now) / all_writes.max(1.0)).min(1.0)
+    }
+
     /// About the cost of the writes in [`DEFAULT_WINDOW`].
     pub(super) fn recent_cost(&self, now: Instant) -> u64 {
         whole((self.stored.get(now) * self.last_cost as f64).max(self.change_costs.get(now)))

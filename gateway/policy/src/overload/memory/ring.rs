@@ -46,6 +46,8 @@ pub(super) struct Ring {
     in_previous_window: f64,
     /// The writes in [`DEFAULT_WINDOW`] that the points prove.
     pub(super) measured: f64,
+    /// This gateway's part of those.
+    pub(super) share: f64,
     /// Those of its resource.
     pub(super) objects: u64,
     /// The cost of the version that the next write pushes out; 0 if there may be none.
