@@ -50,7 +50,7 @@ struct Unseen {
 #[derive(Debug, Default)]
 pub(super) struct Apiserver {
     pub(super) limit: Option<MemoryLimit>,
-    /// From the last reading that succeeded, unless two have failed since.
+    /// From the last reading that succeeded, unless it has since become unreadable.
     usage: Option<Usage>,
     /// Whether that reading has shown that the limit is wrong.
     pub(super) exceeds_limit: bool,
@@ -80,7 +80,8 @@ impl Apiserver {
         let began = self.reading.as_ref().map_or(now, |(began, _)| *began);
         // Only a reading renews an allowance, so writers must not wait for a host that is gone.
         let is_silent = self.error.is_some() || now >= began + READ_EVERY_WHEN_SHORT;
-        let usage = self.usage.filter(|_| !(self.is_down && is_silent))?;
+        self.usage.take_if(|_| self.is_down && is_silent);
+        let usage = self.usage?;
         let of_ring = self.could_double(write, load, usage, now);
         let added = self.added_by(write, load);
         let allowance = whole(usage.free as f64 / PARTS);
