@@ -30,7 +30,9 @@ async fn status_follows_a_request_through_the_balancer() {
         return;
     }
     let plane = K3sLikeCluster::start().await;
-    plane.sluice(INIT, 0);
+    // The kubeconfig's server may be a balancer, so only a named apiserver becomes a backup.
+    let apiserver = format!("--apiserver https://127.0.0.1:{}", plane.apiserver.port);
+    plane.sluice(&format!("{INIT} {apiserver}"), 0);
     a_node_is_no_balancer_for_a_published_service(&plane).await;
     fs::write(plane.path("site/rules/agent.yaml"), RULE).unwrap();
     let check = || plane.sluice("check --config site/sluice.yaml", 0);
