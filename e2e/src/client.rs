@@ -153,7 +153,8 @@ impl Client {
     /// # Errors
     /// When the connection or the handshake fails.
     pub async fn http2(&self) -> Result<Http2, ClientError> {
-        self.http2_over(self.connect_tls("h2").await?).await
+        let stream = self.connect_tls("h2").await?;
+        Box::pin(self.http2_over(stream)).await
     }
 
     /// Starts HTTP/2 on a connection from [`Client::connect_tls`].
