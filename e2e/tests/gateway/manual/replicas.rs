@@ -166,9 +166,13 @@ async fn an_outage_leaves_the_living_replicas_in_use(hosts: &Hosts, last: &mut P
     let watch = slow.send_request(watch.body(http_body_util::Full::default()).unwrap());
     let _watch = watch.await.unwrap();
     last.signal(Signal::TERM);
-    for n in [BALANCER_HOST, 2, 3] {
+    for n in 2..=3 {
         hosts.ip(n, &format!("route add blackhole {APISERVER}"));
     }
+    // The balancer must lose its backup, but not this test's clients, which have the same address.
+    let port = hosts.apiserver.port;
+    let rule = format!("rule add to {APISERVER} dport {port} blackhole");
+    hosts.ip(BALANCER_HOST, &rule);
     until_logged("alive/10.0.0.4 is DOWN").await;
     assert!(!last.has_ended());
     until_logged("backend 'ready' has no server available").await;
