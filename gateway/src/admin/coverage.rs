@@ -117,17 +117,23 @@ impl Sources {
     }
 }
 
-async fn list_nodes(cluster: &Cluster) -> Result<Option<Nodes>, Error> {
-    // With a selector, an apiserver does not say how many objects remain, so this takes two lists.
+/// The list of the control plane's nodes, from an apiserver's cache.
+pub(crate) async fn control_plane_nodes(cluster: &Cluster) -> Result<serde_json::Value, Error> {
     let request = Request::get(Path::fixed("/api/v1/nodes"))
         .param("labelSelector", CONTROL_PLANE_LABEL)
         .param("resourceVersion", 0);
-    let client = || Client::new(cluster, Limits::SMALL);
-    let list = client().send(request).await?.json()?;
+    let client = Client::new(cluster, Limits::SMALL);
+    client.send(request).await?.json()
+}
+
+async fn list_nodes(cluster: &Cluster) -> Result<Option<Nodes>, Error> {
+    // With a selector, an apiserver does not say how many objects remain, so this takes two lists.
+    let list = control_plane_nodes(cluster).await?;
+    let client = Client::new(cluster, Limits::SMALL);
     let nodes = items(&list, "/items").iter();
     let users = nodes.map(|node| format!("system:node:{}", text(node, "/metadata/name")));
     let control_plane = BTreeSet::from_iter(users);
-    Ok(count_nodes(client()).await.map(|all| Nodes {
+    Ok(count_nodes(client).await.map(|all| Nodes {
         workers: all.saturating_sub(control_plane.len() as u64),
         control_plane,
     }))

@@ -4,20 +4,27 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use axum::Router;
 use axum::routing::get;
+use axum::{Extension, Router};
 use sluice_admin_api::errors::{FailingWrite, UpstreamError};
 
 use super::AdminHandles;
+use super::access::Caller;
 use super::answer::json;
+use super::roles::HIDDEN_NAME;
 use crate::snapshot::{RoutingSnapshot, Target};
 
+/// What the read-only role sees in place of a message, which may name an object.
+const HIDDEN_CAUSE: &str = "an operator's status shows the cause";
+
 pub(crate) fn routes(snapshot: Arc<ArcSwap<RoutingSnapshot>>) -> Router<AdminHandles> {
-    let handler = async move || json(&recent(&snapshot.load()));
+    let handler = async move |Extension(caller): Extension<Caller>| {
+        json(&recent(&snapshot.load(), caller.is_operator))
+    };
     Router::new().route("/admin/v1/errors", get(handler))
 }
 
-fn recent(snapshot: &RoutingSnapshot) -> serde_json::Value {
+fn recent(snapshot: &RoutingSnapshot, is_operator: bool) -> serde_json::Value {
     let mut errors = Vec::new();
     let mut failing_writes = Vec::new();
     let mut unverified = 0;
@@ -41,6 +48,16 @@ fn recent(snapshot: &RoutingSnapshot) -> serde_json::Value {
                 clients: write.clients,
                 webhook: write.webhook,
             }));
+        }
+    }
+    if !is_operator {
+        for error in &mut errors {
+            HIDDEN_CAUSE.clone_into(&mut error.cause);
+            // Outside the API groups, the start of a path can be any text.
+            error.api = error.api.as_ref().map(|_| HIDDEN_NAME.to_owned());
+        }
+        for write in &mut failing_writes {
+            write.webhook = write.webhook.as_ref().map(|_| HIDDEN_NAME.to_owned());
         }
     }
     errors.sort_by_cached_key(|error| (Reverse(error.count), error.cause.clone()));

@@ -28,6 +28,7 @@ const READ_ONLY_ROUTES: &[&str] = &[
     "/admin/v1/config",
     "/admin/v1/coverage",
     "/admin/v1/endpoints",
+    "/admin/v1/errors",
     "/admin/v1/flows",
     "/admin/v1/guards",
     "/admin/v1/metastore",

@@ -10,9 +10,12 @@ use sluice_core::runtime::clock;
 use sluice_observe::audit::{self, Recorder};
 use sluice_observe::profile::Profiles;
 use sluice_observe::telemetry::Telemetry;
-use sluice_proxy::upstream::{self, EjectionState, EndpointUse, EndpointView, ProbeState};
+use sluice_proxy::upstream::{
+    self, EjectionState, EndpointUse, EndpointView, ProbeFailure, ProbeState,
+};
 use tokio_util::sync::CancellationToken;
 
+use super::absent_apiservers::{self, AbsentApiservers};
 use super::breakers::Breakers;
 use super::components::Components;
 use super::store_slot::StoreSlot;
@@ -20,6 +23,8 @@ use super::{gauges, monitoring};
 use crate::admin::{AdminHandles, AuditSink, ConfigView, HealthChecks, Probe, STORE_LOADING};
 use crate::control::{ControlHandle, Reloaded};
 use crate::snapshot::{Destination, RoutingSnapshot, Target};
+
+const UNLISTED_FIX: &str = "the cluster does not list this apiserver, so start it; if it was removed on purpose, drop it with `sluice init --renew --remove-replica HOST`, or delete its URL from spec.endpoints, and run `sluice push`";
 
 type Snapshot = Arc<ArcSwap<RoutingSnapshot>>;
 
@@ -32,6 +37,7 @@ pub(super) fn handles(
     let snapshot = Arc::clone(&components.snapshot);
     let flows = Arc::clone(&snapshot);
     let endpoints = Arc::clone(&snapshot);
+    let absent = Arc::clone(&components.absent_apiservers);
     let clusters = Arc::clone(&snapshot);
     AdminHandles {
         roles: Arc::new(monitoring::roles(&components.config, &snapshot)),
@@ -45,7 +51,7 @@ pub(super) fn handles(
                 .flat_map(|route| route.flows.flows())
                 .collect()
         }),
-        endpoints: Arc::new(move || endpoints_json(&endpoints.load())),
+        endpoints: Arc::new(move || endpoints_json(&endpoints.load(), &absent)),
         profiles: Arc::new(move || profiles.rows_by_client(clock::wall())),
         metrics: Arc::new(move || {
             let active = clusters.load();
@@ -225,21 +231,47 @@ fn can_serve(has_api: bool, clusters: &[ClusterHealth]) -> Result<(), ClustersNo
     }
 }
 
-fn endpoints_json(snapshot: &RoutingSnapshot) -> Value {
+fn endpoints_json(snapshot: &RoutingSnapshot, absent: &AbsentApiservers) -> Value {
     let mut items = Vec::new();
     for cluster in gauges::clusters(snapshot) {
-        items.extend(
-            cluster
-                .endpoints()
-                .iter()
-                .zip(cluster.endpoint_use())
-                .map(|(view, usage)| endpoint_json(&cluster, view, &usage)),
-        );
+        for (view, usage) in cluster.endpoints().iter().zip(cluster.endpoint_use()) {
+            let fix = endpoint_fix(&cluster, view);
+            items.push(endpoint_json(&cluster, view, &usage, fix.as_deref()));
+        }
+        for view in absent.of(&cluster) {
+            let usage = EndpointUse {
+                id: Arc::clone(&view.id),
+                admitting_percent: 100,
+                reads: EjectionState::Admitting,
+                writes: EjectionState::Admitting,
+            };
+            let fix = Some(absent_apiservers::FIX);
+            items.push(endpoint_json(&cluster, &view, &usage, fix));
+        }
     }
     json!(items)
 }
 
-fn endpoint_json(cluster: &upstream::Cluster, view: &EndpointView, usage: &EndpointUse) -> Value {
+/// What to do about an endpoint that is down.
+fn endpoint_fix(cluster: &upstream::Cluster, view: &EndpointView) -> Option<String> {
+    let finding = crate::live::unusable(cluster, view)?;
+    let is_silent = matches!(
+        cluster.probe_failure(&view.id),
+        Some(ProbeFailure::Unreachable | ProbeFailure::Timeout)
+    );
+    let listed = cluster.listed_endpoints();
+    if is_silent && listed.is_some_and(|listed| !listed.contains(&view.id)) {
+        return Some(UNLISTED_FIX.to_owned());
+    }
+    Some(finding.fix)
+}
+
+fn endpoint_json(
+    cluster: &upstream::Cluster,
+    view: &EndpointView,
+    usage: &EndpointUse,
+    fix: Option<&str>,
+) -> Value {
     let EndpointView {
         id,
         probe,
@@ -263,7 +295,7 @@ fn endpoint_json(cluster: &upstream::Cluster, view: &EndpointView, usage: &Endpo
             ProbeState::Refusing => "refusing",
         },
         "probeFault": probe_fault.as_deref(),
-        "probeFix": crate::live::unusable(cluster, view).map(|finding| finding.fix),
+        "probeFix": fix,
         "breaker": breaker_state(*gate),
         "reads": breaker_state(usage.reads),
         "writes": breaker_state(usage.writes),

@@ -12,6 +12,7 @@ use sluice_observe::telemetry::Telemetry;
 use sluice_proxy::listener::ListenerCounters;
 use tokio_util::sync::CancellationToken;
 
+use super::absent_apiservers::AbsentApiservers;
 use super::process::Limits;
 use super::profiles::SavedProfiles;
 use super::store_slot::StoreSlot;
@@ -30,6 +31,7 @@ pub(super) struct Components {
     pub(super) has_audit_policy: bool,
     pub(super) snapshot: Arc<ArcSwap<RoutingSnapshot>>,
     pub(super) checks: Arc<Statuses>,
+    pub(super) absent_apiservers: Arc<AbsentApiservers>,
     pub(super) listener: Arc<ListenerCounters>,
     pub(super) limits: Limits,
     pub(super) recorder: Recorder,

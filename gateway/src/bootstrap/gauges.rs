@@ -194,7 +194,9 @@ impl Components {
         let mut readings = Vec::new();
         for cluster in clusters(&self.snapshot.load()) {
             let name = cluster.name();
-            readings.extend(cluster.endpoints().iter().map(|view| Reading {
+            let mut views = cluster.endpoints();
+            views.extend(self.absent_apiservers.of(&cluster));
+            readings.extend(views.iter().map(|view| Reading {
                 value: value(view),
                 labels: vec![("cluster", name.clone()), ("endpoint", view.id.to_string())],
             }));

@@ -10,6 +10,7 @@
 //! metastore cannot become ready without it. A replica loads beside the later steps, and only
 //! readiness waits for it.
 
+mod absent_apiservers;
 mod activation;
 mod admin_handles;
 mod apiservers;

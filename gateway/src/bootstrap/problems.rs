@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use indicatif::BinaryBytes;
 use rustix::process::{Resource, getrlimit};
-use sluice_admin_api::status::SectionName as Section;
+use sluice_admin_api::status::{SectionName as Section, latch_prefix};
 use sluice_config::{Diagnostics, load, load_last_good};
 use sluice_core::runtime::clock;
 use sluice_core::runtime::memory::Level;
@@ -369,10 +369,7 @@ fn deletions(snapshot: &RoutingSnapshot, names_objects: bool, found: &mut Proble
                 continue;
             };
             let name = guard.name;
-            let text = format!(
-                "guard {name} of {cluster} has reached its limit: {}",
-                latch.reason
-            );
+            let text = format!("{}{}", latch_prefix(cluster, &name), latch.reason);
             let fix = format!(
                 "stop {}, then run `sluice guard reset {cluster} {name}`",
                 latch.user

@@ -299,6 +299,7 @@ impl<'a> BaseComponents<'a> {
             has_audit_policy: control.has_audit_policy(),
             snapshot: control.snapshot(),
             checks: control.check_statuses(),
+            absent_apiservers: Arc::default(),
             control: control.spawn(self.stop_background.child_token()),
             listener: gateway.counters(),
             limits: self.limits.clone(),
@@ -317,6 +318,8 @@ impl<'a> BaseComponents<'a> {
         let live = &self.limits.live;
         tokio::spawn(sluice_guard::maintain(guards::clusters(&snapshot), stop()));
         tokio::spawn(sluice_recycle_bin::maintain(bin::bins(&snapshot), stop()));
+        let absent = Arc::clone(&components.absent_apiservers).follow(Arc::clone(&snapshot));
+        tokio::spawn(stop().run_until_cancelled_owned(absent));
         tokio::spawn(overload::run(snapshot, Arc::clone(live), audit, stop()));
         tokio::spawn(sweep(Arc::clone(live), stop()));
         if let Some(replicas) = self.limits.replicas.clone() {

@@ -196,7 +196,13 @@ async fn creates_that_time_out_for_several_clients_are_named_until_one_succeeds(
     })
     .await;
     site.cluster("main", upstream.port, "own.crt", "  default: true\n");
-    let _gateway = start(&site, "").await;
+    let mut gateway = start(&site, "").await;
+    let config = std::fs::read_to_string(site.path("sluice.yaml")).unwrap();
+    let config = config.replace("admin:\n", "admin:\n  readOnlyUsers: [reader]\n");
+    site.write("sluice.yaml", &config);
+    gateway.kill();
+    gateway.start();
+    gateway.ready().await;
     let status = Status::of(&site);
     let one = user(&site, "one");
     let other = user(&site, "other");
@@ -209,10 +215,39 @@ async fn creates_that_time_out_for_several_clients_are_named_until_one_succeeds(
     let problem =
         "! Errors:     create pods in main times out: 6 failures in a row, for one, other";
     status.names(&[problem]).await;
+    let mut wait = sluice(&status.dir, "status --kubeconfig kubeconfig --wait=2s");
+    assert_eq!(wait.output().unwrap().status.code(), Some(1));
+    let reader = site.own.issue("reader", &[], &[]);
+    let reader = Client::new(site.ports[1], &site.own.ca, Some(&reader));
+    let seen = reader.once("GET", "/admin/v1/status", "").await;
+    let errors = &seen.unwrap().json()["sections"][6];
+    assert_eq!(errors["lines"][0]["needsAttention"], true, "{errors}");
+    assert!(!errors.to_string().contains("late"), "{errors}");
     code.store(201, Ordering::Relaxed);
     assert_eq!(one.once("POST", PODS, "{}").await.unwrap().status, 201);
     let past = "6 x 504 for create pods from /api/v1 of main: late";
     status.until(0, &[past]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wait_goes_past_errors_that_have_passed() {
+    let site = Site::create();
+    let upstream = apiserver(&site, 0, &Arc::default()).await;
+    let port = upstream.port;
+    site.cluster("main", port, "own.crt", "  default: true\n");
+    let _gateway = start(&site, "").await;
+    let status = Status::of(&site);
+    upstream.stop().await;
+    let jane = user(&site, "jane");
+    let lists = (0..10).map(|_| jane.once("GET", PODS, ""));
+    for response in futures_util::future::join_all(lists).await {
+        assert!(response.unwrap().status.is_server_error());
+    }
+    let _upstream = apiserver(&site, port, &Arc::default()).await;
+    status.names(&["! Errors:", "  Apiservers: 1 of 1"]).await;
+    let mut wait = sluice(&status.dir, "status --kubeconfig kubeconfig --wait");
+    let waited = tokio::task::block_in_place(|| run(&mut wait)).unwrap();
+    assert!(waited.contains(" x 50"), "{waited}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -670,6 +705,8 @@ async fn a_latch_and_a_lost_deletion_are_named_also_to_the_read_only_role() {
     status
         .names(&["! Deletions:", "sluice guard reset prod bulk/secrets"])
         .await;
+    let waited = run(&mut rig.command("status --wait")).unwrap();
+    assert!(waited.contains("has reached its limit"), "{waited}");
     run(&mut rig.command("guard reset prod bulk/secrets")).unwrap();
     status.is_healthy().await;
 
@@ -714,10 +751,7 @@ async fn a_latch_and_a_lost_deletion_are_named_also_to_the_read_only_role() {
         ["Deletions"]
     );
     let text = seen.to_string();
-    assert!(
-        text.contains("see the gateway's log") && text.contains("read-only role"),
-        "{text}"
-    );
+    assert!(text.contains("see the gateway's log"), "{text}");
     // A gateway says of itself what the command says of it.
     let own = rig
         .gateway

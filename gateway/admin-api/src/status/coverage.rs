@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sluice_core::text::plural;
 
-use super::Line;
+use super::{Cause, Line};
 
 /// The response of `GET /admin/v1/coverage`, for the default cluster.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
@@ -78,7 +78,9 @@ impl Balancer {
             text += &format!("; its certificate is unverified without {file}");
         }
         if is_wrong && self.kind != BalancerKind::Unrelated {
-            Line::problem(text, fix)
+            let is_bypass =
+                self.kind == BalancerKind::Cluster && self.responder == Responder::Apiserver;
+            Line::problem(text, fix).with_cause(is_bypass.then_some(Cause::Bypass))
         } else {
             Line::new(false, text)
         }

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use sluice_core::text::printable;
 
-use super::Line;
+use super::{Cause, Line};
 use crate::errors::{FailingWrite, UpstreamError};
 
 /// Fewer 5xx responses than this in five minutes are normal, as when an apiserver restarts.
@@ -49,9 +49,12 @@ pub(super) fn lines(list: Errors) -> Vec<Line> {
             .with_fix("check the apiservers' authentication and admission webhooks")
     });
     let writes = list.failing_writes.iter().filter_map(failing_write);
+    let recent = unverified
+        .into_iter()
+        .chain(list.items.into_iter().map(line));
+    // Failing writes have not passed, since a success would have cleared them.
     writes
-        .chain(unverified)
-        .chain(list.items.into_iter().map(line))
+        .chain(recent.map(|line| line.with_cause(Some(Cause::RecentErrors))))
         .collect()
 }
 

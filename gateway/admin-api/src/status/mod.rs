@@ -46,6 +46,17 @@ impl Health {
             self.sections.push(Section { name, lines });
         }
     }
+
+    /// Turns the problems that `is_excused` selects into notes.
+    pub fn excuse(&mut self, is_excused: impl Fn(&Line) -> bool) {
+        for section in &mut self.sections {
+            for line in &mut section.lines {
+                line.needs_attention &= !is_excused(line);
+            }
+            section.lines.sort_by_key(|line| !line.needs_attention);
+        }
+        self.needs_attention = self.sections.iter().any(Section::needs_attention);
+    }
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -93,6 +104,28 @@ pub struct Line {
     /// What to do about it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fix: Option<String>,
+    /// Only the client that derives the status uses it.
+    #[serde(default, skip_serializing)]
+    #[schemars(skip)]
+    pub cause: Option<Cause>,
+}
+
+/// The problems that need not hold up a rolling restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Cause {
+    Trip,
+    /// Errors of the last minutes, which may have passed.
+    RecentErrors,
+    /// The replicas have different `globalLimits`.
+    GlobalLimits,
+    /// The cluster's load balancer reaches an apiserver.
+    Bypass,
+}
+
+/// How the line about a latched guard begins. A client finds the lines of earlier releases by it.
+pub fn latch_prefix(cluster: &str, guard: &str) -> String {
+    format!("guard {guard} of {cluster} has reached its limit: ")
 }
 
 impl Line {
@@ -101,6 +134,7 @@ impl Line {
             text: text.into(),
             needs_attention,
             fix: None,
+            cause: None,
         }
     }
 
@@ -115,6 +149,10 @@ impl Line {
     fn with_fix(self, fix: impl Into<String>) -> Self {
         let fix = Some(fix.into());
         Line { fix, ..self }
+    }
+
+    fn with_cause(self, cause: Option<Cause>) -> Self {
+        Line { cause, ..self }
     }
 }
 
@@ -211,7 +249,7 @@ async fn collect_sections(
     let cache = describe(&cache, sections::cache);
     let errors = describe(&errors, errors::lines);
     let traffic = describe(&traffic, sections::clients);
-    let unmonitored = "not monitored; set spec.etcd in an OverloadPolicy";
+    let unmonitored = etcd::why_unmonitored(&overload, &problems);
     let all = [
         (SectionName::Replicas, replicas, "none"),
         (SectionName::Apiservers, apiservers, "none"),

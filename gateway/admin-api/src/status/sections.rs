@@ -13,7 +13,7 @@ use sluice_observe::profile::Traffic;
 use sluice_observe::report::LargeResource;
 use sluice_policy::overload;
 
-use super::{Line, Problem, Readiness, SectionName, mass_deletions};
+use super::{Cause, Line, Problem, Readiness, SectionName, mass_deletions};
 use crate::breakers::BreakerItem;
 use crate::overload::etcd_line;
 use crate::replicas::partial_origin;
@@ -179,7 +179,9 @@ pub(super) fn breakers(list: &Value) -> Vec<Line> {
             "{} {}{filter} admits {}%{spared}: {}{origin}",
             row.scope, row.name, row.admitting_percent, row.reason
         );
-        Line::problem(text, fix)
+        // A breaker that a failing cluster or apiserver has opened is no trip.
+        let is_trip = !row.by.is_empty() || row.scope == "client";
+        Line::problem(text, fix).with_cause(is_trip.then_some(Cause::Trip))
     };
     let lines = rows(list).map(|row| row.map_or_else(|error| Line::unreadable(&error), line));
     lines.collect()

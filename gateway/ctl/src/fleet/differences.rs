@@ -1,6 +1,8 @@
 //! Finds what should be equal on all replicas but is not, so that a merged response hides nothing.
 
+use serde::Deserialize as _;
 use serde_json::Value;
+use sluice_cache::FeedStatus;
 
 use super::merge::Part;
 
@@ -74,7 +76,7 @@ pub(super) fn find(route: &str, responses: &[Part<'_>]) -> Vec<String> {
     for &(label, field, keys) in compared(route) {
         let rows = responses
             .iter()
-            .map(|part| (part.replica, rows(part.value, field, keys)));
+            .map(|part| (part.replica, rows(route, part.value, field, keys)));
         let rows: Vec<(&str, Vec<String>)> = rows.collect();
         for row in rows.iter().flat_map(|(_, own)| own) {
             let names = |has_row: bool| {
@@ -97,7 +99,14 @@ pub(super) fn find(route: &str, responses: &[Part<'_>]) -> Vec<String> {
     sentences
 }
 
-fn rows(response: &Value, field: &str, keys: &[&str]) -> Vec<String> {
+/// Each replica starts the feeds that its own clients need, so only one that fails is a difference.
+fn follows_traffic(route: &str, row: &Value) -> bool {
+    let state = super::merge::text(row, "state");
+    let is_dispensable = || FeedStatus::deserialize(row).is_ok_and(|feed| feed.is_dispensable());
+    route == "cache" && (matches!(state, "ready" | "loading") || is_dispensable())
+}
+
+fn rows(route: &str, response: &Value, field: &str, keys: &[&str]) -> Vec<String> {
     let rows = match field {
         "" => std::slice::from_ref(response),
         _ => super::merge::list(response, field),
@@ -107,7 +116,8 @@ fn rows(response: &Value, field: &str, keys: &[&str]) -> Vec<String> {
         let words = row.as_str().map(str::to_owned).into_iter().chain(words);
         Vec::from_iter(words).join(" ")
     };
-    let described = rows.iter().map(describe);
+    let compared = rows.iter().filter(|row| !follows_traffic(route, row));
+    let described = compared.map(describe);
     described.filter(|it| !it.is_empty()).collect()
 }
 

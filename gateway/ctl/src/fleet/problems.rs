@@ -1,9 +1,10 @@
 //! Merges the problems of several replicas, and adds those that only a comparison shows.
 
 use serde_json::{Value, json};
+use sluice_admin_api::status::Cause;
 use sluice_admin_api::status::SectionName::Replicas;
 
-use super::merge::{Order, Part, Rows, Rule, column, elements, list, rows, states, text};
+use super::merge::{Order, Part, Rows, Rule, column, elements, list, put, rows, states, text};
 use super::routes::distinct_texts;
 
 const PROBLEMS: Rows = states("section text", &[]);
@@ -19,8 +20,13 @@ const MASS_DELETIONS: Rows = rows(
 
 pub(super) fn merge(parts: &[Part<'_>]) -> Value {
     let mut items = elements(&PROBLEMS.merge(&column(parts, "items"))).to_vec();
-    let mut add = |text: String, fix: &str| {
-        items.push(json!({"section": Replicas, "text": text, "fix": fix, "needsAttention": true}));
+    let mut add = |text: String, fix: &str, cause: Option<Cause>| {
+        let mut item =
+            json!({"section": Replicas, "text": text, "fix": fix, "needsAttention": true});
+        if let Some(cause) = cause {
+            put(&mut item, "cause", json!(cause));
+        }
+        items.push(item);
     };
     let with = |flag: &str, value: bool| {
         let replicas = column(parts, flag)
@@ -35,6 +41,7 @@ pub(super) fn merge(parts: &[Part<'_>]) -> Value {
                 "singleGateway is set on {single}, which would keep its clients if it lost the apiservers"
             ),
             "remove singleGateway from the configuration file of every replica, and restart them",
+            None,
         );
     }
     let cut_off = with("cutOff", true);
@@ -43,6 +50,7 @@ pub(super) fn merge(parts: &[Part<'_>]) -> Value {
         add(
             format!("{cut_off} is cut off: no apiserver responds there, unlike on {others}"),
             "check the network between that replica and the apiservers",
+            None,
         );
     }
     for (index, part) in parts.iter().enumerate() {
@@ -64,6 +72,9 @@ pub(super) fn merge(parts: &[Part<'_>]) -> Value {
                     &format!(
                         "make {setting} name the same store on every replica, and restart them"
                     ),
+                    setting
+                        .starts_with("globalLimits")
+                        .then_some(Cause::GlobalLimits),
                 );
             }
         }

@@ -48,6 +48,15 @@ impl Replica {
             .map_err(|it| self.unreachable(&it.to_string()))
     }
 
+    /// The replica at another admin address, which is called with the same credentials.
+    ///
+    /// # Errors
+    /// If the address is invalid, or this replica has no client.
+    pub fn at(&self, address: &str) -> Result<Arc<Self>, AdminClientError> {
+        let client = self.client()?.at(address)?;
+        Ok(Replica::new(client.name(), Ok(client)))
+    }
+
     pub(super) fn has_timed_out(&self) -> bool {
         self.timed_out_at.lock().is_some()
     }

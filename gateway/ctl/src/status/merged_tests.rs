@@ -143,6 +143,17 @@ async fn a_warning_about_etcd_names_the_largest_resources_of_its_cluster() {
 }
 
 #[tokio::test]
+async fn a_gateway_without_its_rights_is_not_told_to_set_etcds_quota() {
+    for (section, is_advised) in [("Access", false), ("Host", true)] {
+        let mut routes = problem_in(section);
+        routes["overload"] = json!({"items": []});
+        routes["metastore"] = json!({});
+        let health = status(json!({}), routes).await;
+        assert_eq!(health.to_string().contains("set spec.etcd"), is_advised);
+    }
+}
+
+#[tokio::test]
 async fn a_restart_that_would_fail_is_not_advised() {
     for (section, is_advised) in [("Reload", false), ("Host", true)] {
         let health = status(json!({"restartNeeded": true}), problem_in(section)).await;

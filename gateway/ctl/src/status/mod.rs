@@ -3,6 +3,7 @@
 mod balancers;
 #[cfg(test)]
 mod merged_tests;
+mod roll;
 
 use std::error::Error;
 use std::str::FromStr as _;
@@ -21,6 +22,7 @@ use sluice_config::TimeSpan;
 use sluice_core::runtime::clock;
 use sluice_core::text::printable;
 
+use self::roll::Roll;
 use super::fleet::{Fleet, Replica};
 use super::output::{OutputFormat, elide, print, structured};
 use super::{AdminClientError, ConnectionArgs};
@@ -46,7 +48,7 @@ pub struct StatusArgs {
     /// Output format.
     #[arg(short, long, value_enum, default_value_t)]
     output: OutputFormat,
-    /// Wait up to this long, by default 2m, until nothing but a pending restart needs attention.
+    /// Wait up to this long, by default 2m, until nothing needs attention but what a rolling restart can go past: a pending restart, trips, latches, errors that have passed, and globalLimits that differ.
     #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "2m")]
     #[arg(value_parser = TimeSpan::from_str.map(TimeSpan::get))]
     wait: Option<Duration>,
@@ -99,8 +101,12 @@ struct NeedsAttention(Vec<String>);
 pub async fn run(args: StatusArgs) -> Result<(), Box<dyn Error>> {
     let fleet = args.connection.open_all()?;
     let began = clock::now();
+    let mut roll = args.wait.map(Roll::new);
     let health = loop {
-        let result = check(&args, &fleet).await;
+        let mut result = check(&args, &fleet).await;
+        if let Some((roll, health)) = roll.as_mut().zip(result.as_mut().ok()) {
+            Box::pin(roll.excuse(&fleet, health)).await;
+        }
         let is_healthy = result.as_ref().is_ok_and(|health| !health.needs_attention);
         if is_healthy || clock::since(began) >= args.wait.unwrap_or_default() {
             break result?;

@@ -331,6 +331,17 @@ impl Cluster {
             && !listed.any(|url| working.contains(&Arc::from(url)))
     }
 
+    /// The endpoints that the `kubernetes` EndpointSlice lists, or the configured ones until it has
+    /// been read. `None` unless the cluster follows that slice.
+    #[must_use]
+    pub fn listed_endpoints(&self) -> Option<Vec<Arc<str>>> {
+        let view = self.view.load();
+        let source = view.spec.discovery.as_ref().map(Source::of);
+        let listed = view.spec.endpoints.iter().filter(|spec| !spec.is_reserve);
+        let urls = listed.map(|spec| Arc::from(spec.url.trim_end_matches('/')));
+        (source == Some(Source::Slice)).then(|| urls.collect())
+    }
+
     /// Whether a response may come from an apiserver that has not loaded its RBAC rules: one is
     /// starting, and none is healthy.
     #[must_use]

@@ -154,7 +154,17 @@ fn what_only_some_replicas_have_is_named() {
     let merged = merge("cache", &["ready", "fallback"].map(cache));
     let expected = json!([{"cluster": "prod", "state": "fallback", "reviews": 4}]);
     assert_eq!(merged["authorization"], expected);
-    assert_eq!(merged["differences"].as_array().unwrap().len(), 2);
+    let expected = "replicas differ: local authorization prod fallback on b, but not on a";
+    assert_eq!(merged["differences"], json!([expected]));
+}
+
+#[test]
+fn a_feed_that_only_some_replicas_need_is_a_difference_only_if_it_fails() {
+    for (state, differs) in [("ready", false), ("loading", false), ("lagging", true)] {
+        let feed = json!({"items": [{"resource": "pods", "state": state}]});
+        let merged = merge("cache", &[feed, json!({"items": []})]);
+        assert_eq!(merged.get("differences").is_some(), differs, "{state}");
+    }
 }
 
 #[test]
