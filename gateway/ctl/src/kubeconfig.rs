@@ -24,7 +24,7 @@ use super::admin_client::{AdminClientError, Source};
 pub use self::balancers::Balancers;
 pub use self::connection::Connection;
 pub use self::direct::RecordedApiservers;
-pub use self::replicas::add_replicas;
+pub use self::replicas::{Removal, ReplicaList};
 pub use self::target::{KubeconfigTarget, TargetError};
 
 /// The context that admin commands use unless another is named.

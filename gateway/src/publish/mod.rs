@@ -15,7 +15,7 @@ mod publisher;
 mod webhook;
 
 pub(crate) use address::{local_address, lookup, source_address};
-pub(crate) use objects::{SERVICE, Slice, Write, apiservers};
+pub(crate) use objects::{SERVICE, Slice, Write, apiservers, listed_apiservers};
 pub(crate) use publisher::{Publisher, withdraw};
 pub(crate) use webhook::{Replica, Webhook};
 

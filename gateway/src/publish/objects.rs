@@ -54,6 +54,15 @@ pub(crate) async fn apiservers(api: &Api) -> Result<Vec<SocketAddr>, Error> {
     read_apiservers(api.client()).await
 }
 
+/// The apiservers that the cluster lists, whether or not the slice is moved.
+pub(crate) async fn listed_apiservers(api: &Api) -> Result<Vec<SocketAddr>, Error> {
+    let slice = Slice::read(api).await?;
+    if slice.is_of_gateways {
+        return apiservers(api).await;
+    }
+    Ok(Vec::from_iter(slice.listed))
+}
+
 impl Slice {
     pub(super) fn of(slice: &Value) -> Slice {
         let port = slice.pointer("/ports/0/port").and_then(Value::as_u64);

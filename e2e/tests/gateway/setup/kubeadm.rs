@@ -270,7 +270,8 @@ async fn grant(nodes: &Nodes) {
     .await;
     let passed = report.matches("authenticates the gateway as sluice-gateway");
     assert_eq!(passed.count(), 2, "{report}");
-    assert!(!report.contains("warning"), "{report}");
+    let findings = super::checklist::without_checklist(&report);
+    assert!(!findings.contains("warning"), "{report}");
 }
 
 /// Runs the third command.

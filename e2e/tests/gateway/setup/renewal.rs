@@ -324,6 +324,54 @@ async fn added_replicas_keep_the_operators_edits() {
     }
 }
 
+#[tokio::test]
+async fn the_list_of_replicas_decides_what_the_other_files_name() {
+    let home = Home::new();
+    home.init("--renew --replica 10.0.0.1,10.0.0.2,10.0.0.3", 0);
+    let of_three = home.read("site/haproxy.cfg").replace("leastconn", "source");
+    home.write("site/haproxy.cfg", &of_three);
+    for (options, code, error) in [
+        ("--renew --remove-replica 10.0.0.9", 1, "has: [10.0.0.1, "),
+        (
+            "--renew --remove-replica 10.0.0.1 --replica 10.0.0.1",
+            1,
+            "to both",
+        ),
+        (
+            "--renew --remove-replica 10.0.0.1,10.0.0.2,10.0.0.3",
+            1,
+            "no replica",
+        ),
+        ("--remove-replica 10.0.0.1", 2, "--renew"),
+    ] {
+        contains(&home.init(options, code), &[error]);
+    }
+    let of_two = of_three
+        .replace("    server 10.0.0.1 10.0.0.1:8443\n", "")
+        .replace("(complete) ge 2 }", "(complete) ge 1 }");
+    home.init("--renew --remove-replica 10.0.0.1", 0);
+    let kubeconfig = home.read("site/admin.kubeconfig");
+    contains(
+        &kubeconfig,
+        &["\n    server: https://10.0.0.2:7443", "edited"],
+    );
+    home.init("--renew --remove-replica 10.0.0.1", 0);
+    assert_eq!(home.read("site/admin.kubeconfig"), kubeconfig);
+    assert_eq!(home.read("site/haproxy.cfg"), of_two);
+
+    let disabled = of_two.replace("server 10.0.0.2", "# server 10.0.0.2");
+    home.write("site/haproxy.cfg", &disabled);
+    let grown = kubeconfig.replace("servers:\n", "servers:\n        - https://10.0.0.4:7443\n");
+    home.write("site/admin.kubeconfig", &grown);
+    contains(&home.init("--renew", 0), &["Changed site/haproxy.cfg"]);
+    let added = "    server 10.0.0.4 10.0.0.4:8443\n";
+    let balancer = home.read("site/haproxy.cfg");
+    assert_eq!(balancer.matches(added).count(), 4);
+    assert_eq!(balancer.replace(added, ""), disabled);
+    home.verify("server", "site/tls/server-ca.crt", "10.0.0.4")
+        .await;
+}
+
 #[test]
 fn added_balancers_keep_both_sides_of_the_proxy_protocol_in_step() {
     let home = Home::new();

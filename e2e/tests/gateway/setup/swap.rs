@@ -2,6 +2,8 @@
 //!
 //! The nodes are addresses of one network namespace, so each replica listens only on its own.
 
+mod hosts;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;

@@ -78,7 +78,9 @@ fn verification(read: impl Fn(&str) -> Option<String>) -> Option<Balancers> {
     let issuer = files.find(|name| parse(name).into_iter().any(is_issuer));
     Some(Balancers {
         certificate_authority: issuer.unwrap_or("tls/server.crt").into(),
-        tls_server_name: pki::names_in(&leaf).first()?.replace('*', "sluice"),
+        tls_server_name: certificates::names_in(&leaf)
+            .first()?
+            .replace('*', "sluice"),
         ..Balancers::default()
     })
 }

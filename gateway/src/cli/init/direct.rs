@@ -8,12 +8,14 @@ use std::path::Path;
 use serde_json::{Value, json};
 use sluice_config::EndpointUrl;
 use sluice_core::shell::shell_word;
+use sluice_core::text_file;
 use sluice_ctl::kubeconfig::RecordedApiservers;
 
 use super::kubeadm::ControlPlaneEndpoint;
 use super::site::File;
 use super::survey::Survey;
 use super::swap::Swap;
+use crate::direct_api::text;
 
 const FILE: &str = RecordedApiservers::FILE;
 const EXTENSION: &str = RecordedApiservers::EXTENSION;
@@ -88,6 +90,48 @@ fn settings(survey: &Survey) -> String {
             &format!("    extensions:\n    - name: {EXTENSION}\n      extension: {extension}\n");
     }
     lines
+}
+
+/// The site's file with these changes. A new apiserver gets the settings of the first one. `None`
+/// if the site has no valid file, or would have no apiserver in it.
+pub(super) fn updated(site: &Path, added: &[EndpointUrl], dropped: &[EndpointUrl]) -> Option<File> {
+    let old = text_file::read(site.join(FILE)).ok()?;
+    let mut config: Value = serde_saphyr::from_str(&old).ok()?;
+    let mut clusters = config.get("clusters")?.as_array()?.clone();
+    let mut contexts = config.get("contexts")?.as_array()?.clone();
+    let server = |entry: &Value| text(entry, "/cluster/server").parse::<EndpointUrl>().ok();
+    for url in added {
+        if clusters
+            .iter()
+            .any(|entry| server(entry).as_ref() == Some(url))
+        {
+            continue;
+        }
+        let mut cluster = clusters.first()?.get("cluster")?.clone();
+        *cluster.get_mut("server")? = json!(url.to_string());
+        let mut context = contexts.first()?.get("context")?.clone();
+        *context.get_mut("cluster")? = name(url);
+        clusters.push(json!({"name": name(url), "cluster": cluster}));
+        contexts.push(json!({"name": name(url), "context": context}));
+    }
+    clusters.retain(|entry| server(entry).is_none_or(|url| !dropped.contains(&url)));
+    let has =
+        |entries: &[Value], name: &str| entries.iter().any(|entry| text(entry, "/name") == name);
+    contexts.retain(|entry| has(&clusters, text(entry, "/context/cluster")));
+    let fields = config.as_object_mut()?;
+    let current = fields.get("current-context").and_then(Value::as_str);
+    if !has(&contexts, current.unwrap_or_default()) {
+        fields.insert(
+            "current-context".to_owned(),
+            contexts.first()?.get("name")?.clone(),
+        );
+    }
+    fields.insert("clusters".to_owned(), clusters.into());
+    fields.insert("contexts".to_owned(), contexts.into());
+    let lines = old.split_inclusive('\n');
+    let header: String = lines.take_while(|line| line.starts_with('#')).collect();
+    let body = serde_saphyr::to_string(&config).ok()?;
+    File::replacing(site, FILE, header + &body).ok()
 }
 
 /// The swap that the first `init` found to be possible.

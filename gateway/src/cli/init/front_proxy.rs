@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use futures_util::future::join_all;
-use sluice_config::{FilePath, IdentityMode, RuleSet};
+use sluice_config::{FilePath, IdentityMode, RuleSet, UpstreamCluster};
 use sluice_core::net::FileOrInline;
 use sluice_core::text::printable;
 use sluice_proxy::upstream::{Cluster, ClusterSpec};
@@ -70,15 +70,19 @@ pub(super) fn cluster(site: &Path, rules: &RuleSet, servers: &Bundle) -> Option<
         let certificate = credentials.and_then(|files| files.client_cert_file.as_ref());
         *cluster.spec.identity.mode == IdentityMode::FrontProxy && certificate.is_some_and(is_own)
     })?;
-    let mut spec = control::live::upstream_of(configured);
-    // An apiserver may already have a certificate from a CA that this renewal adds.
+    Some(upstream_during_rotation(configured, servers))
+}
+
+/// An apiserver may already have a certificate from a CA that this renewal adds.
+pub(super) fn upstream_during_rotation(cluster: &UpstreamCluster, servers: &Bundle) -> ClusterSpec {
+    let mut spec = control::live::upstream_of(cluster);
     if let Some(file) = &spec.tls.ca_file
         && let Ok(old) = file.read()
     {
         let all = [&old[..], b"\n", to_pem(&servers.new).as_bytes()].concat();
         spec.tls.ca_file = Some(FileOrInline::inline(file.location().into(), all.into()));
     }
-    Some(spec)
+    spec
 }
 
 /// Whether the site may have the candidate. It adds a note for each endpoint that did not tell.

@@ -1,6 +1,11 @@
 //! `haproxy.cfg`, for HAProxy 2.4 and newer.
 
+use std::ops::Range;
+
+use sluice_config::EndpointUrl;
+
 use super::InitArgs;
+use super::apiservers::Apiservers;
 use super::fallback::Fallback;
 use super::replicas::{Host, Ports};
 
@@ -145,40 +150,102 @@ backend alive
     )
 }
 
+const BACKENDS: [&str; 5] = ["complete", "preferred", "ready", "serving", "alive"];
+
+/// The lines of a backend, without its header and the comments and empty lines at its end.
+fn section(lines: &[String], backend: &str) -> Option<Range<usize>> {
+    let is_header = |line: &String| words(line).eq(["backend", backend]);
+    let start = lines.iter().position(is_header)? + 1;
+    let body = lines.get(start..)?.iter();
+    let body = Vec::from_iter(body.take_while(|line| !line.starts_with(char::is_alphabetic)));
+    let last = body.iter().rposition(|line| words(line).next().is_some());
+    Some(start..start + last.map_or(0, |last| last + 1))
+}
+
+/// The address in a `server` line.
+fn server_address(line: &str) -> Option<&str> {
+    let mut words = words(line);
+    words.next().filter(|word| *word == "server")?;
+    words.nth(1)
+}
+
+fn servers(lines: &[String], backend: &str) -> Vec<String> {
+    let body = section(lines, backend).and_then(|range| lines.get(range));
+    let addresses = body
+        .into_iter()
+        .flatten()
+        .filter_map(|line| server_address(line));
+    addresses.map(str::to_owned).collect()
+}
+
 /// Appends the missing servers to all backends, and keeps the operator's edits. `None` if a
 /// backend is gone.
 pub(super) fn add_servers(config: &str, hosts: &[Host], ports: Ports) -> Option<String> {
     let mut lines: Vec<String> = config.lines().map(str::to_owned).collect();
-    for backend in ["complete", "preferred", "ready", "serving", "alive"] {
-        let is_header = |line: &String| words(line).eq(["backend", backend]);
-        // The files of earlier releases lack these, and one without a fallback lacks `serving`.
-        if matches!(backend, "complete" | "preferred" | "serving") && !lines.iter().any(is_header) {
-            continue;
-        }
-        let start = lines.iter().position(is_header)? + 1;
-        let section = lines.get(start..)?.iter();
-        let section: Vec<_> = section
-            .take_while(|line| !line.starts_with(char::is_alphabetic))
-            .map(|line| words(line).collect::<Vec<_>>())
-            .collect();
-        let last = section.iter().rposition(|words| !words.is_empty());
-        let end = start + last.map_or(0, |last| last + 1);
+    for backend in BACKENDS {
+        let end = match section(&lines, backend) {
+            Some(range) => range.end,
+            // The files of earlier releases lack these, and one without a fallback lacks `serving`.
+            None if matches!(backend, "complete" | "preferred" | "serving") => continue,
+            None => return None,
+        };
+        let listed = servers(&lines, backend);
         let added = hosts.iter().filter_map(|host| {
             let address = host.with_port(ports.client);
-            let is_listed = section.iter().flatten().any(|word| *word == address);
-            (!is_listed).then(|| format!("    server {host} {address}"))
+            (!listed.contains(&address)).then(|| format!("    server {host} {address}"))
         });
         let added: Vec<_> = added.collect();
         if backend == "complete" && !added.is_empty() {
-            let servers = section
-                .iter()
-                .filter(|words| words.first() == Some(&"server"));
-            let count = servers.count() + added.len();
-            require_half(&mut lines, count);
+            require_half(&mut lines, listed.len() + added.len());
         }
         lines.splice(end..end, added);
     }
     Some(lines.join("\n") + "\n")
+}
+
+/// Whether the file has a replica anywhere. The operator may have disabled it, or given it another address.
+pub(super) fn mentions(config: &str, host: &Host, ports: Ports) -> bool {
+    let spellings = [host.to_string(), host.with_port(ports.client)];
+    let mut all = config.split_whitespace();
+    all.any(|word| spellings.iter().any(|spelling| spelling == word))
+}
+
+/// Deletes the replicas' lines from all backends.
+pub(super) fn remove_servers(config: &str, hosts: &[Host], ports: Ports) -> String {
+    let mut lines: Vec<String> = config.lines().map(str::to_owned).collect();
+    let before = servers(&lines, "complete").len();
+    let is_of = |line: &str, host: &Host| {
+        server_address(line).is_some_and(|address| address == host.with_port(ports.client))
+    };
+    lines.retain(|line| !hosts.iter().any(|host| is_of(line, host)));
+    let after = servers(&lines, "complete").len();
+    if after < before {
+        require_half(&mut lines, after);
+    }
+    lines.join("\n") + "\n"
+}
+
+/// Changes the backups. A file from which the operator has deleted all gets none.
+pub(super) fn follow_apiservers(config: &str, apiservers: &Apiservers) -> String {
+    let mut lines: Vec<String> = config.lines().map(str::to_owned).collect();
+    let listed = servers(&lines, "apiservers");
+    let host = |url: &EndpointUrl| Some((Host::parse(url.host()).ok()?, url.port()));
+    if let Some(range) = section(&lines, "apiservers").filter(|_| !listed.is_empty()) {
+        let added = apiservers
+            .added
+            .iter()
+            .filter_map(host)
+            .filter_map(|(host, port)| {
+                let address = host.with_port(port);
+                (!listed.contains(&address))
+                    .then(|| format!("    server apiserver-{host} {address}"))
+            });
+        lines.splice(range.end..range.end, added);
+    }
+    for (host, port) in apiservers.dropped.iter().filter_map(host) {
+        lines.retain(|line| server_address(line) != Some(&host.with_port(port)));
+    }
+    lines.join("\n") + "\n"
 }
 
 fn require_half(lines: &mut [String], replicas: usize) {

@@ -3,17 +3,20 @@
 //! It only reads from the cluster. The files are validated, and the gateway's credential is tried,
 //! before any of them gets its final name.
 
+mod apiservers;
 mod authorizers;
 mod balancers;
 mod bundles;
 mod client_cas;
 mod direct;
+mod endpoints;
 mod error;
 mod fallback;
 mod front_proxy;
 mod gitignore;
 mod grow;
 mod haproxy;
+mod host_list;
 mod identity;
 mod kubeadm;
 mod pki;
@@ -51,11 +54,9 @@ use super::kubeconfig::KubeconfigTarget;
 use crate::control;
 use crate::live::token::Lifetime;
 
-pub(super) use self::pki::names_in;
-
 const EXISTING: &str = "Existing credentials, instead of issued ones";
 
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub(super) struct InitArgs {
     /// Kubeconfig of a cluster administrator, or a list of files. Default: kubectl's
     #[arg(long, value_name = "FILE")]
@@ -81,6 +82,10 @@ pub(super) struct InitArgs {
     /// IP address or DNS name of a host that runs a replica; repeatable. With --renew, adds it
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = Host::parse)]
     replica: Vec<Host>,
+    /// With --renew, remove the replica on this host, and its apiserver if that is gone; repeatable. The next push moves its recycle bin
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = Host::parse)]
+    #[arg(requires = "renew")]
+    remove_replica: Vec<Host>,
     /// IP address of a host that runs HAProxy, not a virtual IP; repeatable. Turns on the PROXY protocol. With --renew, adds it
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = balancers::parse)]
     balancer: Vec<std::net::IpAddr>,
@@ -99,7 +104,7 @@ pub(super) struct InitArgs {
     /// Replace files that exist
     #[arg(long)]
     force: bool,
-    /// Only renew the certificates in --out, with the same names and keys, and add new CAs
+    /// Only renew the certificates in --out, with the same keys; add new CAs and the apiservers' new names, and update the files that name the replicas
     #[arg(long, conflicts_with_all = ["force", "identity", "server_cert", "client_cert", "token_file"])]
     renew: bool,
     /// With --renew, remove the CAs that are no longer in --ca-cert or --client-ca-cert
@@ -217,7 +222,7 @@ async fn init(args: &InitArgs) -> Result<String, InitError> {
     staged.write(vec![File::public("rbac.yaml", rbac)])?;
     if let Some(file) = pods::file(staged.dir()).filter(|_| !survey.has_agents) {
         staged.write(vec![file])?;
-        survey.notes.push(pods::note(args));
+        survey.notes.push(pods::NOTE.to_owned());
     }
     staged.commit()?;
     Ok(summary(args, &name, &survey, ports))
@@ -297,10 +302,9 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey, ports: Option<Ports>) -
         notes.push(format!("apply {policy} once you have Kubernetes 1.30"));
     }
     if args.observe {
-        notes.push(format!(
-            "every feature only observes, and the recycle bin is off; to turn one on, set `mode: enforce` in its file in {}",
-            path("rules")
-        ));
+        notes.push(
+            "every feature only observes, and the recycle bin is off; `sluice enforce FEATURE` turns one on".to_owned(),
+        );
     }
     if !args.no_cache_secrets && survey.no_cache.is_none() {
         notes.push(

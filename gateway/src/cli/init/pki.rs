@@ -19,7 +19,6 @@ use sluice_core::runtime::clock;
 use sluice_core::text_file;
 use uuid::Uuid;
 use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
 use super::InitArgs;
@@ -134,22 +133,6 @@ pub(super) fn is_key_of(key: &KeyPair, certificate: &X509Certificate<'_>) -> boo
 pub(super) fn has_signed(ca: &CertificateDer<'_>, certificate: &X509Certificate<'_>) -> bool {
     parse_x509_certificate(ca)
         .is_ok_and(|(_, ca)| certificate.verify_signature(Some(ca.public_key())).is_ok())
-}
-
-/// The host names and addresses in a certificate.
-pub(in crate::cli) fn names_in(certificate: &X509Certificate<'_>) -> Vec<String> {
-    let extension = certificate.subject_alternative_name().ok().flatten();
-    let names = extension.iter().flat_map(|it| &it.value.general_names);
-    let names = names.filter_map(|name| match *name {
-        GeneralName::DNSName(name) => Some(name.to_owned()),
-        GeneralName::IPAddress(bytes) => {
-            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-            let ip = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
-            ip.ok().map(|it| it.to_string())
-        }
-        _ => None,
-    });
-    names.collect()
 }
 
 impl Authorities {

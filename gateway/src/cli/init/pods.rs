@@ -2,14 +2,13 @@
 
 use std::path::Path;
 
-use sluice_config::{EndpointUrl, for_host};
+use sluice_config::for_host;
 use sluice_core::net::FileOrInline;
 use sluice_core::runtime::clock;
 use sluice_core::text_file;
-use sluice_ctl::kubeconfig::add_replicas;
 
+use super::host_list::hosts_in;
 use super::render::ADMIN_KUBECONFIG;
-use super::replicas::Host;
 use super::site::File;
 use super::{InitArgs, kubectl_filename};
 use crate::cli::check::recorded_user;
@@ -45,13 +44,10 @@ impl Site<'_> {
 
     /// `None` without replicas, or if a file is missing.
     fn manifest(&self) -> Option<String> {
-        let (_, admin_urls) = add_replicas(&self.read(ADMIN_KUBECONFIG)?, &[])?;
+        let hosts = Some(hosts_in(&self.read(ADMIN_KUBECONFIG)?)).filter(|all| !all.is_empty())?;
         let config = for_host::process(&self.dir.join("sluice.yaml"), &self.read("sluice.yaml")?);
         let port = config.ok()?.listen.address.get().port();
-        let replicas = admin_urls.iter().filter_map(|url| {
-            let host = Host::parse(url.parse::<EndpointUrl>().ok()?.host()).ok()?;
-            Some(host.with_port(port))
-        });
+        let replicas = hosts.iter().map(|host| host.with_port(port));
         let authorities = certificates::parse(self.read(CLUSTER_CA)?.as_bytes());
         let registration = Registration::new(replicas, &certificates::to_pem(&authorities));
         let user = recorded_user(&self.read("rbac.yaml")?)?;
@@ -66,12 +62,7 @@ pub(super) fn file(dir: &Path) -> Option<File> {
     Some(File::public(FILE, text))
 }
 
-pub(super) fn note(args: &InitArgs) -> String {
-    format!(
-        "pods bypass the gateways until you run `kubectl apply -f {}`; do that last, as in docs/in-cluster-clients.md",
-        kubectl_filename(&args.out.join(FILE))
-    )
-}
+pub(super) const NOTE: &str = "pods bypass the gateways until you run `sluice enforce pods`; do that last, as in docs/in-cluster-clients.md";
 
 /// The file of a renewed site, if it differs from the old one.
 pub(super) fn renewed(args: &InitArgs, changed: &[File], report: &mut String) -> Option<File> {
@@ -83,7 +74,7 @@ pub(super) fn renewed(args: &InitArgs, changed: &[File], report: &mut String) ->
         // A separate client CA is the only sign of k3s and RKE2 that a renewal has.
         let can_move = args.client_ca_cert.is_none() && site.is_trusted_by_pods();
         let text = site.manifest().filter(|_| can_move)?;
-        *report += &format!("Wrote {shown}.\nnote: {}\n", note(args));
+        *report += &format!("Wrote {shown}.\nnote: {NOTE}\n");
         return Some(File::public(FILE, text));
     };
     let Some(text) = site.manifest() else {

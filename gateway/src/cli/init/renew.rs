@@ -2,17 +2,20 @@
 //!
 //! Keys stay, so a running gateway never reads a certificate and a key that do not match.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{DnType, ExtendedKeyUsagePurpose};
 use rustls_pki_types::CertificateDer;
 use sluice_config::for_host;
+use sluice_core::text::printable;
 use sluice_core::text_file;
 use sluice_proxy::upstream::ClusterSpec;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 
+use super::apiservers::Apiservers;
 use super::bundles::{self, Bundle};
 use super::error::InitError;
 use super::front_proxy::{self, Candidate, FrontProxyError};
@@ -21,8 +24,10 @@ use super::renewed_client_cas::WantedCas;
 use super::replicas::{self, ReplicaError};
 use super::site::{File, Staged, WriteError};
 use super::site_rules::SiteRules;
-use super::{InitArgs, gitignore, haproxy, identity, unrenewed};
+use super::{InitArgs, gitignore, host_list, identity, unrenewed};
 use crate::live::certificates;
+
+const SERVING_CERTIFICATE: &str = "tls/server.crt";
 
 const CERTIFICATES: [(&str, ExtendedKeyUsagePurpose); 4] = [
     ("server", ServerAuth),
@@ -103,6 +108,8 @@ pub(super) async fn renew(args: &InitArgs) -> Result<String, InitError> {
     let cluster = loaded
         .as_ref()
         .and_then(|rules| sluice_ctl::clusters::only_in(rules).ok());
+    let hosts = host_list::after_renewal(args);
+    let apiservers = Box::pin(Apiservers::follow(args, loaded.as_ref(), &servers, &hosts)).await?;
     let credential = loaded.map_or(Credential::Unknown, |rules| {
         let spec = front_proxy::cluster(&args.out, &rules, &servers).map(Box::new);
         spec.map_or(Credential::Ordinary, Credential::FrontProxy)
@@ -111,23 +118,21 @@ pub(super) async fn renew(args: &InitArgs) -> Result<String, InitError> {
     let own = own_authorities(args);
     let signers = Signers::new(args, &given, [&front_proxy[..], &own[..]], &wanted.clients);
     let trusted = [&servers, &wanted.clients];
+    let mut with_names = args.clone();
+    with_names.san.extend(hosts.iter().map(ToString::to_string));
+    with_names.san.extend(apiservers.names.iter().cloned());
     let Reissued {
         mut files,
         report: mut renewed,
         failure,
-    } = reissue_all(args, &signers, trusted, &credential).await?;
-    let mut swap_steps = None;
-    if !args.replica.is_empty() {
-        let (added, steps) = replicas::add(args, &mut renewed)?;
-        files.extend(added);
-        swap_steps = steps;
-    }
+    } = reissue_all(&with_names, &signers, trusted, &credential).await?;
+    let balancer_steps = follow_hosts(args, &apiservers, &mut files, &mut renewed)?;
     super::prometheus::add(args, cluster.as_deref(), &mut files)?;
     // `--balancer` writes the file even if nothing changes, and has its own note on the push.
     let has_new_config = files.iter().any(|file| file.name == "sluice.yaml");
     if let Some(note) = super::balancers::add(args, &mut files)? {
         renewed += &format!(
-            "note: {note}\nA new balancer works only once the replicas have restarted with this sluice.yaml (`sluice push --replace-config`), and HAProxy has this haproxy.cfg. If it already serves clients, they fail from the first restart until then; move them to another balancer meanwhile.\n"
+            "note: {note}\nA new balancer works only once the replicas have restarted with this sluice.yaml (`sluice push --install`, or --replace-config and a restart), and HAProxy has this haproxy.cfg. If it already serves clients, they fail from the first restart until then; move them to another balancer meanwhile.\n"
         );
     }
     let with_keys = Vec::from_iter(given.clients.iter().chain(signers.all));
@@ -143,7 +148,7 @@ pub(super) async fn renew(args: &InitArgs) -> Result<String, InitError> {
         let changed = [&changed_cas[..], &files[..]].concat();
         files.extend(super::pods::renewed(args, &changed, &mut report));
         write(args, [cas.probes.files, changed_cas, files], &seen)?;
-        report += &next_steps(args, has_new_config, swap_steps);
+        report += &next_steps(args, has_new_config, balancer_steps);
     } else if failure.is_none() {
         return Err(InitError::NothingRenewed { report });
     }
@@ -155,6 +160,34 @@ pub(super) async fn renew(args: &InitArgs) -> Result<String, InitError> {
         }),
         None => Ok(report),
     }
+}
+
+/// Adds the files that name hosts. If replicas come or go, it returns the steps for the load balancer.
+fn follow_hosts(
+    args: &InitArgs,
+    apiservers: &Apiservers,
+    files: &mut Vec<File>,
+    report: &mut String,
+) -> Result<Option<String>, ReplicaError> {
+    if files.iter().any(|file| file.name == SERVING_CERTIFICATE) {
+        let old = names_in_file(&args.out.join(SERVING_CERTIFICATE));
+        let new = apiservers.names.iter().filter(|name| !old.contains(name));
+        for name in BTreeSet::from_iter(new) {
+            *report += &format!(
+                "Added {}, which is a name of an apiserver.\n",
+                printable(name)
+            );
+        }
+    }
+    *report += &apiservers.report;
+    files.extend(apiservers.files.iter().cloned());
+    if args.replica.is_empty() && args.remove_replica.is_empty() {
+        files.extend(replicas::follow(args, apiservers, report));
+        return Ok(None);
+    }
+    let (changed, steps) = replicas::change(args, apiservers, report)?;
+    files.extend(changed);
+    Ok(Some(steps))
 }
 
 fn write(
@@ -286,24 +319,28 @@ async fn verify(
     }
 }
 
-fn next_steps(args: &InitArgs, has_new_config: bool, swap_steps: Option<String>) -> String {
-    let linking = linking_site(&args.out).filter(|_| args.replica.is_empty());
+fn next_steps(args: &InitArgs, has_new_config: bool, balancer_steps: Option<String>) -> String {
+    let linking = linking_site(&args.out).filter(|_| balancer_steps.is_none());
     let mut copy = replicas::push_command(linking.as_ref().unwrap_or(&args.out));
     if has_new_config {
-        copy += " --replace-config";
+        copy += " --replace-config\nPass --install instead to also restart those under systemd.";
     }
-    if args.replica.is_empty() {
+    let Some(balancer_steps) = balancer_steps else {
         return format!(
             "A gateway that runs from this directory loads the new files by itself. Copy them to each replica that is installed, or on another host:\n  {copy}\n"
         );
+    };
+    let mut steps = if args.replica.is_empty() {
+        format!("Copy the site to each replica:\n  {copy}\n")
+    } else {
+        replicas::install_step(&args.out, has_new_config)
+    };
+    for host in &args.remove_replica {
+        steps += &format!(
+            "The push stops the gateway on {host}, and copies its recycle bin to another replica. Keep that host until then.\n"
+        );
     }
-    let rest = swap_steps.unwrap_or_else(|| {
-        format!(
-            "Then start the new ones, and reload HAProxy with {}, or add them to the backends of your own load balancer.\n",
-            args.out.join(haproxy::FILE).display()
-        )
-    });
-    format!("Copy the site to each replica:\n  {copy} --allow-stopped\n{rest}")
+    steps + &balancer_steps
 }
 
 /// The site beside `out` that serves it as a further cluster, through a link in its `tls/`.
@@ -324,6 +361,15 @@ fn linking_site(out: &Path) -> Option<PathBuf> {
 /// Empty if the file is missing.
 pub(super) fn read_chain(file: &Path) -> Vec<CertificateDer<'static>> {
     certificates::parse(text_file::read(file).unwrap_or_default().as_bytes())
+}
+
+/// The names in the first certificate of a file. Empty if it has none.
+pub(super) fn names_in_file(file: &Path) -> Vec<String> {
+    let chain = read_chain(file);
+    let leaf = chain
+        .first()
+        .and_then(|der| parse_x509_certificate(der).ok());
+    leaf.map_or_else(Vec::new, |(_, leaf)| certificates::names_in(&leaf))
 }
 
 /// `fallback` signs if neither the certificate's CA nor its successor is among the `signers`.
@@ -357,7 +403,7 @@ fn reissue<'a>(
     let key = pki::parse_key(text_file::read(&key_file).unwrap_or_default().as_bytes());
     let key = key.filter(|it| pki::is_key_of(it, &old));
     let key = key.ok_or(RenewError::WrongKey(key_file))?;
-    let mut names = pki::names_in(&old);
+    let mut names = certificates::names_in(&old);
     if usage == ServerAuth {
         names.extend(pki::given_names(args));
         names.sort();

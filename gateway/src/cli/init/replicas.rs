@@ -11,14 +11,15 @@ use sluice_config::{EndpointUrl, ListenAddress};
 use sluice_core::shell::shell_word;
 use sluice_core::text_file;
 use sluice_ctl::fleet::REPLICAS_MAX;
-use sluice_ctl::kubeconfig::{RecordedApiservers, add_replicas};
+use sluice_ctl::kubeconfig::RecordedApiservers;
 
+use super::apiservers::Apiservers;
 use super::fallback::Fallback;
 use super::render::{self, ADMIN_KUBECONFIG};
 use super::site::File;
 use super::survey::Survey;
 use super::swap::{self, Swap};
-use super::{InitArgs, direct, grow, haproxy};
+use super::{InitArgs, direct, grow, haproxy, host_list};
 use crate::cli::check::format_diagnostics;
 
 /// What the generated health checks need to take a replica out.
@@ -43,6 +44,16 @@ pub(super) enum ReplicaError {
     InvalidHost,
     #[error("--replica {0} is given twice")]
     Repeated(Host),
+    #[error("{0} is given to both --replica and --remove-replica")]
+    AddedAndRemoved(Host),
+    #[error("--remove-replica {0} is not a replica of this site, which has: [{1}]")]
+    NotListed(Host, String),
+    #[error(
+        "the site would have no replica; add another with --replica, or remove Sluice as in docs/cluster-lifecycle.md"
+    )]
+    NoneLeft,
+    #[error("cannot edit {}; remove the apiserver {} there, and repeat this command", .0.display(), .1)]
+    Endpoint(PathBuf, EndpointUrl),
     #[error("a site can have at most {REPLICAS_MAX} replicas")]
     TooMany,
     #[error(
@@ -188,21 +199,23 @@ pub(super) fn files(
     if survey.swap.is_none() {
         survey.notes.push(fallback.note());
     }
-    with_hosts(
-        args,
-        ports,
-        &render::admin_kubeconfig(args),
-        None,
-        &fallback,
-    )
+    let kubeconfig = host_list::changed(args, &render::admin_kubeconfig(args), ports.admin)?;
+    let template = haproxy::template(args, ports, &fallback);
+    let balancer = haproxy::add_servers(&template, &args.replica, ports);
+    let balancer = balancer.ok_or_else(|| ReplicaError::Backends(args.out.join(haproxy::FILE)))?;
+    Ok(vec![
+        File::secret(ADMIN_KUBECONFIG, kubeconfig),
+        File::public(haproxy::FILE, balancer),
+    ])
 }
 
-/// The files of an existing site, with the new replicas. If they are its first, and can go behind
-/// the cluster's load balancer, this also returns the steps for that.
-pub(super) fn add(
+/// The files of an existing site, with the changes of `--replica` and `--remove-replica`, and the
+/// steps for its load balancer.
+pub(super) fn change(
     args: &InitArgs,
+    apiservers: &Apiservers,
     report: &mut String,
-) -> Result<(Vec<File>, Option<String>), ReplicaError> {
+) -> Result<(Vec<File>, String), ReplicaError> {
     let read = |file: PathBuf| text_file::read(&file).map_err(|e| ReplicaError::Read(file, e));
     let file = args.out.join("sluice.yaml");
     let config = sluice_config::load_process(&file);
@@ -213,9 +226,13 @@ pub(super) fn add(
     let is_single = config.single_gateway || admin.get().ip().is_loopback();
     let has_own_balancer =
         !args.balancer.is_empty() || !config.listen.proxy_protocol_from.is_empty();
-    let recorded = RecordedApiservers::read(&args.out);
+    let mut recorded = RecordedApiservers::read(&args.out);
+    recorded
+        .urls
+        .retain(|url| !apiservers.dropped.contains(url) && !apiservers.added.contains(url));
+    recorded.urls.extend(apiservers.added.iter().cloned());
     let fallback = Fallback::of_site(args, &config, &recorded.urls);
-    let swap = direct::recorded_swap(recorded).filter(|_| is_single && !has_own_balancer);
+    let swap = direct::recorded_swap(recorded).filter(|_| !has_own_balancer);
     if is_single {
         let needed = shutdown_delay(swap.as_ref());
         let new_delay = (config.shutdown_delay.get() < needed).then_some(needed);
@@ -225,7 +242,7 @@ pub(super) fn add(
         admin = address.parse().map_err(|_| not_editable())?;
         *report += &format!(
             "Changed {} for replicas: no singleGateway, a shutdownDelay, and the admin API on {address} of every address.\n\
-             A gateway that runs already needs that file (`sluice push --replace-config`) and a restart.\n\
+             A gateway that runs already needs that file and a restart.\n\
              Every replica must be able to reach the endpoints in rules/cluster.yaml.\n",
             file.display()
         );
@@ -235,43 +252,77 @@ pub(super) fn add(
         ("sluice.yaml's admin.address", admin),
     ];
     let ports = check(&args.replica, listeners)?;
-    let balancer = Some(args.out.join(haproxy::FILE)).filter(|file| file.exists());
     let kubeconfig = read(args.out.join(ADMIN_KUBECONFIG))?;
-    let balancer = balancer.map(read).transpose()?;
-    if balancer.is_none() && swap.is_none() {
-        *report += &format!("note: {}\n", fallback.note());
-    }
-    files.extend(with_hosts(args, ports, &kubeconfig, balancer, &fallback)?);
-    let steps = swap.map(|swap| swap.steps(&args.out, &args.replica, ports, &fallback));
+    let kubeconfig = host_list::changed(args, &kubeconfig, ports.admin)?;
+    // The operator may have embedded a key.
+    files.push(File::secret(ADMIN_KUBECONFIG, kubeconfig));
+    let path = args.out.join(haproxy::FILE);
+    let old = if path.exists() {
+        read(path.clone())?
+    } else {
+        report.extend(
+            swap.is_none()
+                .then(|| format!("note: {}\n", fallback.note())),
+        );
+        haproxy::template(args, ports, &fallback)
+    };
+    let balancer = balancer_with_hosts(args, &old, ports, apiservers);
+    let balancer = balancer.ok_or_else(|| ReplicaError::Backends(path.clone()))?;
+    files.push(File::public(haproxy::FILE, balancer));
+    let steps = match swap {
+        Some(swap) if is_single => swap.steps(&args.out, &args.replica, ports, &fallback),
+        Some(swap) => swap.changes(args, ports, apiservers, &fallback),
+        None => format!(
+            "Then reload HAProxy with {}, or change the backends of your own load balancer.\n",
+            path.display()
+        ),
+    };
     Ok((files, steps))
 }
 
-fn with_hosts(
+/// `haproxy.cfg` after a renewal that names no host, if it lacks one of the list. Such a renewal
+/// must not fail for a file that the operator has rewritten.
+pub(super) fn follow(
     args: &InitArgs,
-    ports: Ports,
-    kubeconfig: &str,
-    balancer: Option<String>,
-    fallback: &Fallback,
-) -> Result<Vec<File>, ReplicaError> {
-    let url = |host: &Host| format!("https://{}", host.with_port(ports.admin));
-    let added: Vec<_> = args.replica.iter().map(url).collect();
-    let (kubeconfig, all) = add_replicas(kubeconfig, &added)
-        .ok_or_else(|| ReplicaError::Kubeconfig(args.out.join(ADMIN_KUBECONFIG)))?;
-    if all.len() > REPLICAS_MAX {
-        return Err(ReplicaError::TooMany);
-    }
-    let host = |url: &String| Host::parse(url.parse::<EndpointUrl>().ok()?.host()).ok();
-    let all: Vec<_> = all.iter().filter_map(host).collect();
-    let balancer = match balancer {
-        Some(edited) => haproxy::add_servers(&edited, &args.replica, ports),
-        None => haproxy::add_servers(&haproxy::template(args, ports, fallback), &all, ports),
+    apiservers: &Apiservers,
+    report: &mut String,
+) -> Option<File> {
+    let path = args.out.join(haproxy::FILE);
+    let old = text_file::read(&path).ok()?;
+    let config = sluice_config::load_process(&args.out.join("sluice.yaml")).ok()?;
+    let ports = Ports {
+        client: config.listen.address.get().port(),
+        admin: config.admin.as_ref()?.address.get().port(),
     };
-    let balancer = balancer.ok_or_else(|| ReplicaError::Backends(args.out.join(haproxy::FILE)))?;
-    Ok(vec![
-        // The operator may have embedded a key.
-        File::secret(ADMIN_KUBECONFIG, kubeconfig),
-        File::public(haproxy::FILE, balancer),
-    ])
+    let new = balancer_with_hosts(args, &old, ports, apiservers)?;
+    (!new.lines().eq(old.lines())).then(|| {
+        let has_own_balancer = !config.listen.proxy_protocol_from.is_empty();
+        if has_own_balancer
+            || RecordedApiservers::read(&args.out)
+                .control_plane_endpoint
+                .is_none()
+        {
+            *report += &format!(
+                "Changed {}; reload HAProxy with it after the push.\n",
+                path.display()
+            );
+        }
+        File::public(haproxy::FILE, new)
+    })
+}
+
+/// `None` if a backend is gone.
+fn balancer_with_hosts(
+    args: &InitArgs,
+    config: &str,
+    ports: Ports,
+    apiservers: &Apiservers,
+) -> Option<String> {
+    let mut hosts = host_list::after_renewal(args);
+    hosts.retain(|host| args.replica.contains(host) || !haproxy::mentions(config, host, ports));
+    let config = haproxy::add_servers(config, &hosts, ports)?;
+    let config = haproxy::remove_servers(&config, &args.remove_replica, ports);
+    Some(haproxy::follow_apiservers(&config, apiservers))
 }
 
 pub(super) fn push_command(out: &Path) -> String {
@@ -279,10 +330,24 @@ pub(super) fn push_command(out: &Path) -> String {
     format!("sluice push --kubeconfig {kubeconfig}")
 }
 
+/// The step that starts new replicas.
+pub(super) fn install_step(out: &Path, has_new_config: bool) -> String {
+    let push = push_command(out);
+    let config = if has_new_config {
+        "--replace-config "
+    } else {
+        ""
+    };
+    format!(
+        "Install the replicas under systemd. The admin CA's key and your own credential stay here:\n  \
+         {push} --install\n\
+         To start them in another way, pass {config}--allow-stopped instead, which only copies the site; see docs/deployment.md.\n"
+    )
+}
+
 /// The last lines of the summary.
 pub(super) fn next_steps(args: &InitArgs, ports: Ports, survey: &Survey) -> String {
     let path = |name: &str| shell_word(&args.out.join(name));
-    let copy = push_command(&args.out);
     let port = haproxy::port(ports);
     let balancer = path(haproxy::FILE);
     let kubeconfig = path(ADMIN_KUBECONFIG);
@@ -292,13 +357,9 @@ pub(super) fn next_steps(args: &InitArgs, ports: Ports, survey: &Survey) -> Stri
             swap.steps(&args.out, &args.replica, ports, &fallback)
         }
         None => format!(
-            "On each replica:\n  sluice run --config site/sluice.yaml\n\
-             On the load balancer, where clients connect to port {port}:\n  haproxy -f {balancer}\n\
+            "On the load balancer, where clients connect to port {port}:\n  haproxy -f {balancer}\n\
              Here:\n  sluice status --kubeconfig {kubeconfig}\n"
         ),
     };
-    format!(
-        "Copy the site to each replica. The admin CA's key and your own credential stay here:\n  \
-         {copy} --allow-stopped\n{rest}"
-    )
+    install_step(&args.out, false) + &rest
 }

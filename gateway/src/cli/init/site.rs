@@ -2,7 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use crate::cli::push::record::{Record, RecordError};
@@ -29,6 +29,14 @@ impl File {
             mode: 0o600,
             ..File::public(name, bytes)
         }
+    }
+
+    /// With the mode of the site's file, in which the operator may have embedded a key.
+    pub(super) fn replacing(site: &Path, name: &str, text: String) -> io::Result<Self> {
+        Ok(File {
+            mode: fs::metadata(site.join(name))?.permissions().mode() & 0o777,
+            ..File::public(name, text)
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a site's rules say about the files that `init --renew` writes. A renewal never edits them.
+//! What a site's rules say about the files that `init --renew` writes.
 
 use std::path::{Path, PathBuf};
 

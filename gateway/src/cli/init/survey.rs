@@ -5,23 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use rustls_pki_types::{CertificateDer, ServerName};
+use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 use sluice_config::EndpointUrl;
 use sluice_core::net::FileOrInline;
-use sluice_core::net::tls::{Pem, client_config};
 use sluice_kube::{Limits, Path, Request, Sample};
 use sluice_proxy::upstream::{
     Cluster, ClusterSpec, CredentialsSpec, EndpointSpec, EndpointView, ProbeFailure, ProbeState,
     UpstreamError,
 };
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 
 use super::InitArgs;
 use super::authorizers::are_node_and_rbac;
 use super::kubeadm::ControlPlaneEndpoint;
-use super::pki::names_in;
 use super::sizing::ClusterSize;
 use super::swap::Swap;
 use super::tls_version::refuses_tls12;
@@ -30,8 +26,8 @@ use crate::direct_api::{Api, items, strings, text};
 use crate::live::cache::{self, Unsupported};
 use crate::live::identity::{AUTHENTICATION_CONFIG, flag_values};
 use crate::live::service::{SERVICE_NAME, has_agents};
-use crate::live::{certificates, request_timeout, until_probed};
-use crate::publish::{SERVICE, Slice, apiservers, local_address};
+use crate::live::{certificates, request_timeout, served_names, until_probed};
+use crate::publish::{SERVICE, listed_apiservers, local_address};
 
 /// Every namespace has it.
 const ROOT_CA: &str = "/api/v1/namespaces/default/configmaps/kube-root-ca.crt";
@@ -277,13 +273,8 @@ impl Survey {
         let is_managed = !is_own && named.is_some();
         let reads_slice = urls.is_empty() && !is_managed;
         if reads_slice {
-            let slice = Slice::read(api).await;
-            let slice = slice.map_err(|error| SurveyError::Read("the EndpointSlice", error))?;
-            let mut listed = Vec::from_iter(slice.listed);
-            if slice.is_of_gateways {
-                let read = apiservers(api).await;
-                listed = read.map_err(|error| SurveyError::Read("the Endpoints", error))?;
-            }
+            let listed = listed_apiservers(api).await;
+            let listed = listed.map_err(|error| SurveyError::Read("the EndpointSlice", error))?;
             urls = listed.iter().map(|it| format!("https://{it}")).collect();
         }
         if let Some(found) = self.choose(seed, &urls).await? {
@@ -462,10 +453,9 @@ impl Survey {
     /// The gateway stands in for the apiservers, so its certificate needs their names.
     async fn read_names(&mut self, reached: &ClusterSpec) {
         for EndpointSpec { url, .. } in &reached.endpoints {
-            let reading = tokio::time::timeout(reached.health.timeout, self.names_of(url));
-            match reading.await {
-                Ok(Some(names)) => self.names.extend(names),
-                _ => self.notes.push(format!(
+            match served_names::of_apiserver(reached, url).await {
+                Some(names) => self.names.extend(names),
+                None => self.notes.push(format!(
                     "cannot read the names in the certificate of {url}; add them with --san"
                 )),
             }
@@ -473,23 +463,6 @@ impl Survey {
                 self.local_address = local_address(url).await;
             }
         }
-    }
-
-    async fn names_of(&self, url: &str) -> Option<Vec<String>> {
-        let url: EndpointUrl = url.parse().ok()?;
-        let ca = Pem {
-            file: "ca.crt".as_ref(),
-            text: &self.ca,
-        };
-        let connector = TlsConnector::from(Arc::new(client_config(ca, None).ok()?));
-        let name = self.server_name.as_deref().unwrap_or(url.host());
-        let name = ServerName::try_from(name.to_owned()).ok()?;
-        let tcp = TcpStream::connect((url.host(), url.port())).await.ok()?;
-        let stream = connector.connect(name, tcp).await.ok()?;
-        let (_, session) = stream.get_ref();
-        let leaf = session.peer_certificates()?.first()?;
-        let (_, leaf) = x509_parser::parse_x509_certificate(leaf).ok()?;
-        Some(names_in(&leaf))
     }
 
     /// Asks each apiserver, since a load balancer's check must pass if it does at any of them.

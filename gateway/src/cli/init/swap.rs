@@ -8,6 +8,7 @@ use sluice_config::EndpointUrl;
 use sluice_core::shell::shell_word;
 
 use super::InitArgs;
+use super::apiservers::Apiservers;
 use super::fallback::Fallback;
 use super::kubeadm::ControlPlaneEndpoint;
 use super::render::{ADMIN_KUBECONFIG, CA_SETTING};
@@ -129,13 +130,40 @@ impl Swap {
             None => "  + option allbackups\nWhile no gateway can serve, clients then reach the apiservers.\n".to_owned(),
         };
         format!(
-            "On each replica, run it under systemd or as a static pod. Do not use the chart, which needs the cluster to start.\n\
-             Here:\n  sluice status --kubeconfig {kubeconfig}\n\
-             When no section but Balancers needs attention, change the backends of the load balancer at {balancer}, and reload it.\n\
+            "Do not use the chart, which needs the cluster to start.\n\
+             When the replicas serve, change the backends of the load balancer at {balancer}, and reload it.\n\
              Keep its check of /healthz or /readyz, and send no PROXY header. In HAProxy, keep each line's name and options:\n\
              {lines}\
-             Then `sluice status --wait` shows that it reaches a replica.\n\
+             Then `sluice status --kubeconfig {kubeconfig}` shows that it reaches a replica.\n\
              Another load balancer needs the same addresses. To go back, restore the old ones, reload it, and only then stop the gateways.\n"
+        )
+    }
+
+    /// What to do about the hosts that a renewal adds and removes, once the site is pushed.
+    pub(super) fn changes(
+        &self,
+        args: &InitArgs,
+        ports: Ports,
+        apiservers: &Apiservers,
+        fallback: &Fallback,
+    ) -> String {
+        let mut lines = String::new();
+        for (sign, hosts) in [('-', &args.remove_replica), ('+', &args.replica)] {
+            lines.extend(
+                hosts
+                    .iter()
+                    .map(|host| server_line(sign, host, ports.client)),
+            );
+        }
+        for (sign, urls) in [('-', &apiservers.dropped), ('+', &apiservers.added)] {
+            for url in urls.iter().filter(|_| !fallback.backups().is_empty()) {
+                let address = url.to_string().replace("https://", "");
+                lines += &format!("  {sign} server NAME-direct {address} ... {BACKUP_OPTIONS}\n");
+            }
+        }
+        let balancer = &self.balancer;
+        format!(
+            "Then change the backends of the load balancer at {balancer}, and reload it:\n{lines}"
         )
     }
 }
