@@ -23,7 +23,10 @@ pub(super) async fn follow(hosts: &mut Hosts) {
     hosts.reader.blocks = blocks("incident.md").into();
     stop_a_lister(hosts).await;
     stop_a_watcher_and_a_writer(hosts).await;
-    hosts.reader.run("rules suggest", &[AGENT]);
+    hosts.reader.run("rules suggest", &[]);
+    hosts
+        .reader
+        .expect("cat suggested.yaml", 0, &["kind: RateRules"]);
     hosts
         .reader
         .output("mv suggested.yaml site/rules; sluice push");

@@ -1,9 +1,12 @@
 //! The commands of "Several replicas", with HAProxy, a real apiserver, and a network namespace for
-//! each host. Only `/etc/kubernetes` is replaced.
+//! each host. The replicas are started by hand, except in `install` and `removal`.
 
 pub(super) mod hosts;
+mod install;
+mod installed;
 mod large;
 mod push;
+mod removal;
 mod rotation;
 mod running;
 mod spoiled;
@@ -20,20 +23,20 @@ use sluice_e2e::namespace::in_namespace;
 use sluice_e2e::process::{Process, eventually};
 
 use self::hosts::{APISERVER, BALANCER, BALANCER_HOST, Hosts};
+use self::running::RUN;
 use super::{AGENT, LIMIT, PODS, until_listed};
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, haproxy, rsync and OpenSSH; `make test-e2e` runs it where it has them"]
-async fn six_commands_start_three_replicas_behind_haproxy() {
+async fn the_pages_commands_start_three_replicas_behind_haproxy() {
     if !in_namespace() {
         return;
     }
     let mut hosts = Hosts::start().await;
     let printed = hosts.write_new_site();
-    let run = hosts.reader.next("sluice run");
-    let mut gateways: Vec<_> = (1..=3).map(|n| hosts.spawn(n, &run)).collect();
+    let mut gateways: Vec<_> = (1..=3).map(|n| hosts.spawn(n, RUN)).collect();
     let balance = hosts.reader.next("haproxy");
     let balancer = hosts.spawn_balancer(&balance);
     let status = hosts.reader.next("sluice status");
@@ -42,10 +45,10 @@ async fn six_commands_start_three_replicas_behind_haproxy() {
     hosts.reader.run("sluice push", &["has the same rules"]);
 
     a_trip_holds_on_every_replica(&hosts, 3).await;
-    a_rolling_restart_fails_no_request(&hosts, &mut gateways, &run, &status).await;
+    a_rolling_restart_fails_no_request(&hosts, &mut gateways, &status).await;
 
     hosts.reader.run("--renew", &["reload HAProxy"]);
-    gateways.push(hosts.spawn(4, &run));
+    gateways.push(hosts.spawn(4, RUN));
     drop(balancer);
     let _balancer = hosts.spawn_balancer(&balance);
     hosts.until_prints(&status, "4 of 4").await;
@@ -59,7 +62,9 @@ async fn six_commands_start_three_replicas_behind_haproxy() {
 
 fn only_the_gateways_files_are_copied(hosts: &Hosts, printed: &str) {
     let push = printed.lines().find(|line| line.contains("sluice push"));
-    hosts.reader.output(push.unwrap());
+    hosts
+        .reader
+        .output(&push.unwrap().replace("--install", "--allow-stopped"));
     let output = |script| hosts.reader.output(script);
     assert_eq!(
         output("cd hosts/10.0.0.1/site && grep -rl 'PRIVATE KEY' . | sort | xargs"),
@@ -90,12 +95,7 @@ async fn a_trip_holds_on_every_replica(hosts: &Hosts, count: usize) {
     hosts.reader.output(&reset);
 }
 
-async fn a_rolling_restart_fails_no_request(
-    hosts: &Hosts,
-    gateways: &mut [Process],
-    run: &str,
-    status: &str,
-) {
+async fn a_rolling_restart_fails_no_request(hosts: &Hosts, gateways: &mut [Process], status: &str) {
     let client = hosts.balanced(&hosts.pki.admin);
     let reads = Load::start(&client, NAMESPACE).paced();
     let write = |number| {
@@ -117,7 +117,7 @@ async fn a_rolling_restart_fails_no_request(
         }
         assert!(gateway.wait_exit(LIMIT).success());
         drop(held);
-        *gateway = hosts.spawn(n, run);
+        *gateway = hosts.spawn(n, RUN);
         hosts.until_prints(status, "3 of 3").await;
         reads.more(10).await;
         writes.more(10).await;

@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 
 use super::certificates::without_expired;
 use super::files::{Files, name_in};
+use super::install;
 use super::local::LocalSite;
 use super::plan::{Plan, PlanError};
 use super::probe::{self, Metrics, ProbeError, Served};
@@ -60,6 +61,18 @@ pub(super) enum ReplicaError {
         "has another certificate even after a reload; name the directory of its {CONFIG} with --dir"
     )]
     OtherCertificate,
+    #[error("the installation failed: {0}")]
+    Install(TransferError),
+    #[error("its gateway did not start: {0}")]
+    NotStarted(TransferError),
+    #[error("did not turn ready: {0}")]
+    NotReady(AdminClientError),
+    #[error("its gateway has exited since it started")]
+    Exited,
+    #[error("{0}\nits log ends with:\n{1}")]
+    WithLog(Box<ReplicaError>, String),
+    #[error("{0}\nit has the files, and its unit is stopped")]
+    LeftStopped(Box<ReplicaError>),
     #[error("{0}\nits previous files are back")]
     Undone(Box<ReplicaError>),
     #[error(
@@ -119,6 +132,19 @@ pub(super) async fn apply(
 }
 
 async fn change(plan: &Plan<'_>, site: &LocalSite, served: &Served) -> Result<(), ReplicaError> {
+    match &plan.installation {
+        Some(installation) => {
+            Box::pin(install::restart::change(installation, plan, site, served)).await
+        }
+        None => copy_and_reload(plan, site, served).await,
+    }
+}
+
+pub(super) async fn copy_and_reload(
+    plan: &Plan<'_>,
+    site: &LocalSite,
+    served: &Served,
+) -> Result<(), ReplicaError> {
     let result = match plan.transfer.write(&plan.before, &plan.after) {
         Ok(()) => verify(plan, site, served).await,
         Err(error) if plan.transfer.read().is_ok_and(|files| files == plan.before) => {
@@ -147,7 +173,11 @@ async fn change(plan: &Plan<'_>, site: &LocalSite, served: &Served) -> Result<()
     })
 }
 
-async fn verify(plan: &Plan<'_>, site: &LocalSite, served: &Served) -> Result<(), ReplicaError> {
+pub(super) async fn verify(
+    plan: &Plan<'_>,
+    site: &LocalSite,
+    served: &Served,
+) -> Result<(), ReplicaError> {
     let replica = plan.replica;
     let may_be_locked = plan.needs_probe && !plan.was_responding;
     let active = reload(replica, plan.was_responding, may_be_locked).await?;
@@ -160,7 +190,7 @@ async fn verify(plan: &Plan<'_>, site: &LocalSite, served: &Served) -> Result<()
     if !required.is_empty() {
         let period = probe::check_period(&plan.old_rules).max(probe::check_period(&site.rules));
         probe::prove(replica, &required, &site.rules, period).await?;
-    } else if plan.needs_probe && !site.rules.clusters.is_empty() {
+    } else if plan.needs_probe && plan.installation.is_none() && !site.rules.clusters.is_empty() {
         warn(&format!(
             "{} was not known to serve before, so it is not probed; run `sluice status`",
             replica.name
@@ -171,7 +201,7 @@ async fn verify(plan: &Plan<'_>, site: &LocalSite, served: &Served) -> Result<()
 }
 
 /// What a host gets back if the push fails there.
-fn previous_files(plan: &Plan<'_>) -> Files {
+pub(super) fn previous_files(plan: &Plan<'_>) -> Files {
     let mut previous = without_expired(&plan.before, &plan.after);
     bin_keys::keep_added(&mut previous, &plan.after);
     previous
@@ -267,7 +297,7 @@ async fn confirm(
     }
 }
 
-fn needs_restart(active: &Value) -> bool {
+pub(super) fn needs_restart(active: &Value) -> bool {
     active.get("restartNeeded") == Some(&Value::Bool(true))
 }
 

@@ -6,9 +6,10 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use sluice_config::{RecycleBinMode, RuleSet};
+use sluice_config::RuleSet;
 use sluice_recycle_bin::{KeySample, Keys, Store};
 
+use super::batches::active_bin;
 use super::files::{Files, name_in};
 use super::local::LocalSite;
 use super::objections::Objection;
@@ -143,9 +144,7 @@ fn losses(plan: &Plan<'_>, site: &LocalSite) -> Result<Vec<Loss>, TransferError>
 
 /// The path on the host of the key file of a cluster's bin, unless that is off.
 fn key_file(plan: &Plan<'_>, rules: &RuleSet, cluster: &str) -> Option<PathBuf> {
-    let named = |name: &str| rules.bins.iter().find(|bin| *bin.spec.cluster == name);
-    let bin = named(cluster).or_else(|| named("*"));
-    let bin = bin.filter(|bin| bin.spec.mode != RecycleBinMode::Off)?;
+    let bin = active_bin(rules, cluster)?;
     let path = bin.spec.secrets_key_file.as_ref()?.as_path();
     // The rules were read from a copy of the site on this machine.
     let copy = bin.file().parent()?.parent()?;
@@ -169,14 +168,7 @@ fn read_keys(plan: &Plan<'_>, files: &Files, path: &Path) -> Result<KeyLines, Tr
 
 /// The output of [`READ_SAMPLES`].
 async fn read_samples(plan: &Plan<'_>) -> Result<String, Unverified> {
-    let config = plan.config(&plan.before);
-    let config = config.or_else(|| plan.config(&plan.after));
-    let state_dir = config.and_then(|config| config.state_dir);
-    let state_dir = state_dir.map_or_else(
-        || plan.transfer.dir.join("state"),
-        |dir| dir.as_path().to_owned(),
-    );
-    let bins = Store::parent_directory(&state_dir);
+    let bins = Store::parent_directory(&plan.state_dir(&plan.before));
     let words = std::slice::from_ref(&bins);
     let samples = plan.transfer.shell(READ_SAMPLES, words)?;
     // A container may have its state at another path than its host.

@@ -7,8 +7,7 @@ use sluice_core::runtime::clock;
 use x509_parser::parse_x509_certificate;
 
 use super::files::Files;
-use crate::cli::init::names_in;
-use crate::live::certificates::{has_copy, parse};
+use crate::live::certificates::{has_copy, names_in, parse};
 use crate::live::token::Lifetime;
 
 /// `None` unless the file holds certificates or a token with a lifetime. One valid certificate is

@@ -4,25 +4,27 @@
 
 mod access;
 mod apply;
+mod batches;
 mod bin_keys;
 mod certificates;
 pub(super) mod files;
+mod install;
 mod local;
 mod objections;
 mod plan;
 mod probe;
 pub(super) mod record;
+mod removal;
 mod replica_list;
 mod rights;
+mod session;
 mod temporary;
 mod transfer;
 
-use std::cmp::Reverse;
 use std::error::Error;
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_core::text::printable;
@@ -30,10 +32,6 @@ use sluice_core::text::printable;
 use self::apply::ReplicaError;
 use self::local::LocalSite;
 use self::objections::Force;
-use self::plan::{Plan, PlanError};
-use self::record::Record;
-use self::replica_list::KnownReplicas;
-use self::transfer::Transfer;
 use super::fleet::Replica;
 use super::output::{note, print};
 use super::{ConnectionArgs, call_admin, fail, rules};
@@ -45,9 +43,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct PushArgs {
-    /// Only show which files differ
+    /// Only show what would change
     #[arg(long)]
     dry_run: bool,
+    /// Also install or upgrade the gateway under systemd, replace its sluice.yaml, and restart one replica at a time where that is needed
+    #[arg(long, conflicts_with_all = ["rules_only", "allow_stopped"])]
+    install: bool,
+    /// With --install, the sluice for the hosts of its architecture; repeatable. Default: this one
+    #[arg(long, value_name = "FILE", requires = "install")]
+    binary: Vec<PathBuf>,
     /// Copy only rules/, which needs none of the gateway's keys
     #[arg(long, conflicts_with = "replace_config")]
     rules_only: bool,
@@ -68,7 +72,7 @@ pub(super) struct PushArgs {
     #[arg(long, env = "SLUICE_PUSH_SUDO")]
     sudo: bool,
     #[command(flatten)]
-    connection: ConnectionArgs,
+    pub(super) connection: ConnectionArgs,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -111,14 +115,10 @@ fn check_and_push(args: &PushArgs) -> Result<ExitCode, Box<dyn Error>> {
         let local = replicas
             .first()
             .filter(|only| plan::host_of(only, is_single).is_none());
-        let failures = match local.filter(|_| args.dir.is_none() && !plan::is_installed(&site)) {
-            Some(gateway) => reload_local(args, &site, gateway).await?,
-            None => Box::pin(push(args, &site, &replicas, is_single)).await?,
-        };
-        if failures.is_empty() {
-            Ok::<_, Box<dyn Error>>(())
-        } else {
-            Err(PushError::Incomplete(failures, replicas.len()).into())
+        let is_copied = args.install || args.dir.is_some() || plan::is_installed(&site);
+        match local.filter(|_| !is_copied) {
+            Some(gateway) => reload_local(args, &site, gateway).await,
+            None => Box::pin(session::push(args, &site, &replicas, is_single)).await,
         }
     })))
 }
@@ -127,72 +127,19 @@ async fn reload_local(
     args: &PushArgs,
     site: &LocalSite,
     gateway: &Replica,
-) -> io::Result<Vec<String>> {
+) -> Result<(), Box<dyn Error>> {
     report(
         gateway,
         "on this machine, so nothing is copied without --dir",
     )?;
     if args.dry_run {
-        return Ok(Vec::new());
+        return Ok(());
     }
     let result = apply::reload_only(gateway, site, args.rules_only).await;
-    conclude(args, site, gateway, &result).map(Vec::from_iter)
-}
-
-/// Returns a line for each replica that is not known to run the site.
-async fn push(
-    args: &PushArgs,
-    site: &LocalSite,
-    replicas: &[Arc<Replica>],
-    is_single: bool,
-) -> Result<Vec<String>, Box<dyn Error>> {
-    transfer::check_rsync()?;
-    let mut record = Record::open(&site.dir)?;
-    let files = Transfer::local(args, site.dir.clone()).read()?;
-    let known = KnownReplicas::new(&site.dir, replicas);
-    let mut plans = Vec::new();
-    let mut failures = Vec::new();
-    let mut refusals = Vec::new();
-    for replica in replicas {
-        let planned = Plan::new(args, &files, replica, plan::host_of(replica, is_single)).await;
-        let checked = planned.and_then(|plan| {
-            let objections = objections::of_host(&plan, site, record.as_ref())?;
-            Ok::<_, PlanError>((plan, objections))
-        });
-        match checked {
-            Ok((plan, mut objections)) => {
-                report(replica, &plan.describe(&files))?;
-                objections.extend(known.objection(&plan.transfer.replicas));
-                objections.extend(Box::pin(rights::objections(&plan, site)).await);
-                objections.extend(Box::pin(bin_keys::objection(&plan, site)).await);
-                objections.retain(|objection| !objection.yields_to(&args.force));
-                refusals.extend(objections.iter().map(|objection| named(replica, objection)));
-                plans.push(plan);
-            }
-            Err(error) => failures.push(named(replica, &ReplicaError::Skipped(error))),
-        }
+    match conclude(args, site, gateway, &result)? {
+        Some(failure) => Err(PushError::Incomplete(vec![failure], 1).into()),
+        None => Ok(()),
     }
-    if !refusals.is_empty() {
-        return Err(PushError::Refused([refusals, failures].concat()).into());
-    }
-    // Only a gateway that runs and serves can show that the files are bad, so those go first.
-    plans.sort_by_key(|plan| Reverse((plan.was_responding, plan.served)));
-    let mut plans = plans.iter().filter(|_| !args.dry_run);
-    for plan in plans.by_ref() {
-        let result = Box::pin(apply::apply(plan, site, record.as_mut())).await;
-        failures.extend(conclude(args, site, plan.replica, &result)?);
-        if matches!(result, Ok(()) | Err(ReplicaError::Stopped))
-            && let Some(list) = known.update(&plan.transfer.replicas)
-            && let Err(error) = plan.transfer.write_replicas(&list)
-        {
-            failures.push(named(plan.replica, &ReplicaError::ListNotSaved(error)));
-        }
-        if result.is_err_and(|error| error.stops_the_push()) {
-            break;
-        }
-    }
-    failures.extend(plans.map(|plan| named(plan.replica, &ReplicaError::NotTried)));
-    Ok(failures)
 }
 
 /// Prints a success, or returns the line for a failure.

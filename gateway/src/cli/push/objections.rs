@@ -87,13 +87,17 @@ pub(super) enum Objection {
         fix: String,
     },
     #[error(
-        "this copy would miss the replica {0}; get the current admin.kubeconfig and haproxy.cfg, or pass --force=replicas if it was removed"
+        "this copy would miss the replica {0}; get the current admin.kubeconfig and haproxy.cfg, or if it was removed, run `sluice init --renew --remove-replica` for it; --force=replicas forgets it, and loses its recycle bin"
     )]
     UnknownReplicas(String),
     #[error(
         "cannot read its .replicas.json: {0}; use the newest sluice, or replace that list with --force=replicas"
     )]
     UnreadableReplicas(serde_json::Error),
+    #[error(
+        "it was removed, but its recycle bin cannot be moved: {reason}\ncorrect that, or pass --force=bin, which gives up {batches}"
+    )]
+    LostBatches { reason: String, batches: String },
 }
 
 /// The kinds of refusal that `--force` lifts.
@@ -117,8 +121,16 @@ pub(super) enum Force {
     Site,
     /// Push rules that need a right which the gateway lacks
     Rights,
+    /// Remove a replica whose recycle bin cannot be moved
+    Bin,
     /// All of these
     All,
+}
+
+impl Force {
+    pub(super) fn is_among(self, forced: &[Force]) -> bool {
+        forced.contains(&self) || forced.contains(&Force::All)
+    }
 }
 
 impl Objection {
@@ -137,8 +149,9 @@ impl Objection {
             Self::UnknownReplicas(_) | Self::UnreadableReplicas(_) => Force::Replicas,
             Self::LacksRights { .. } => Force::Rights,
             Self::OtherSite(_) => Force::Site,
+            Self::LostBatches { .. } => Force::Bin,
         };
-        forced.contains(&kind) || forced.contains(&Force::All)
+        kind.is_among(forced)
     }
 }
 
@@ -198,7 +211,10 @@ fn conflicts(plan: &Plan<'_>, record: &Record) -> Vec<Objection> {
 /// Without a record, any rule file of the host may hold a colleague's change.
 fn possible_conflicts(plan: &Plan<'_>) -> Vec<Objection> {
     let mut lost = plan.changes();
-    lost.retain(|name| is_rule_file(name) && plan.before.bytes(name).is_some());
+    // An installation replaces the configuration file without being asked to.
+    let is_guarded =
+        |name: &str| is_rule_file(name) || (name == CONFIG && plan.installation.is_some());
+    lost.retain(|name| is_guarded(name) && plan.before.bytes(name).is_some());
     let objection = |name: &str| {
         let fetch = plan.transfer.fetch_command(name);
         match plan.after.bytes(name) {

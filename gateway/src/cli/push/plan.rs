@@ -3,22 +3,24 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::UdpSocket;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use sluice_config::{GatewayConfig, RuleSet, for_host};
 use sluice_ctl::compare::{CONFIG_ROUTE, active_digest};
 
 use super::files::{Files, is_rule_file};
+use super::install::{self, InstallError, Installation};
 use super::local::LocalSite;
 use super::temporary::PrivateDir;
 use super::transfer::{Transfer, TransferError};
-use super::{CONFIG, PushArgs, probe};
+use super::{CONFIG, PushArgs, apply, probe};
 use crate::cli::fleet::Replica;
 use crate::control::active_rules;
 use crate::direct_api::{items, text};
 
 const ADMIN_CA: &str = "tls/admin-ca.crt";
+pub(super) const AUDIT_POLICY: &str = "rules/audit.policy";
 
 /// Why a host is skipped.
 #[derive(Debug, thiserror::Error)]
@@ -33,6 +35,8 @@ pub(super) enum PlanError {
     NoSite(String),
     #[error("a {CONFIG} with metastore.replica differs by host; leave out --replace-config")]
     PerHostConfig,
+    #[error(transparent)]
+    Install(#[from] InstallError),
 }
 
 /// The copy to one replica.
@@ -50,6 +54,10 @@ pub(super) struct Plan<'a> {
     /// How many clusters it serves; counted only for a probe.
     pub(super) served: usize,
     pub(super) is_other_site: bool,
+    /// Whether it has files that only a restart applies.
+    pub(super) has_pending_restart: bool,
+    /// Set with `--install`.
+    pub(super) installation: Option<Installation>,
     copies_config: bool,
 }
 
@@ -62,7 +70,7 @@ pub(super) fn host_of(replica: &Replica, is_single: bool) -> Option<&str> {
 
 /// Whether this machine has a copy of the site where the systemd unit and the static pod read it.
 pub(super) fn is_installed(site: &LocalSite) -> bool {
-    let installed = Path::new("/etc/sluice");
+    let installed = Path::new(install::DIR);
     let ca = |dir: &Path| fs::read(dir.join(ADMIN_CA)).ok();
     let is_copy = installed.canonicalize().is_ok_and(|dir| dir != site.dir);
     is_copy && ca(installed).is_some() && ca(installed) == ca(&site.dir)
@@ -73,17 +81,16 @@ impl<'a> Plan<'a> {
         args: &PushArgs,
         local: &Files,
         replica: &'a Replica,
-        host: Option<&str>,
+        transfer: Transfer,
     ) -> Result<Self, PlanError> {
         let active = replica.get(CONFIG_ROUTE).await.ok();
-        let transfer = Transfer::find(args, host)?;
         let before = transfer.read()?;
         let dir = transfer.dir.display().to_string();
         let config = before.text(CONFIG);
         // A host may also run the gateway of another cluster.
         let cas = before.bytes(ADMIN_CA).zip(local.bytes(ADMIN_CA));
         let is_other_site = cas.is_some_and(|(theirs, ours)| theirs != ours);
-        if active.is_some() && config.is_empty() && args.dir.is_none() {
+        if active.is_some() && config.is_empty() && args.dir.is_none() && !args.install {
             return Err(PlanError::RunsElsewhere(dir));
         }
         if args.rules_only && (config.is_empty() || is_other_site) {
@@ -95,10 +102,11 @@ impl<'a> Plan<'a> {
         if args.replace_config && is_per_host(&before, local) && !config.is_empty() {
             return Err(PlanError::PerHostConfig);
         }
+        let replaces_config = args.replace_config || args.install;
         let mut plan = Plan {
             replica,
             transfer,
-            copies_config: args.replace_config || config.is_empty() || config == local.text(CONFIG),
+            copies_config: replaces_config || config.is_empty() || config == local.text(CONFIG),
             old_rules: rules_of(&before)?,
             other_rules: None,
             before,
@@ -107,6 +115,8 @@ impl<'a> Plan<'a> {
             needs_probe: false,
             served: 0,
             is_other_site,
+            has_pending_restart: active.as_ref().is_some_and(apply::needs_restart),
+            installation: None,
         };
         plan.after = plan.before.mirroring(local, |name| plan.is_copied(name));
         // If the replica has rejected its files, any push may activate a change that is among them.
@@ -144,6 +154,16 @@ impl<'a> Plan<'a> {
         loaded.ok().map(|config| config.value)
     }
 
+    /// The path on the host, by the configuration among `files`, or else by the new one.
+    pub(super) fn state_dir(&self, files: &Files) -> PathBuf {
+        let config = self.config(files).or_else(|| self.config(&self.after));
+        let state_dir = config.and_then(|config| config.state_dir);
+        state_dir.map_or_else(
+            || self.transfer.dir.join("state"),
+            |dir| dir.as_path().to_owned(),
+        )
+    }
+
     /// Whether a cluster's definition changes, or a file that it could name.
     fn changes_connections(&self) -> bool {
         self.changes().into_iter().any(|name| {
@@ -151,7 +171,7 @@ impl<'a> Plan<'a> {
                 clusters(&self.before.text(name)) != clusters(&self.after.text(name))
             } else {
                 // A reload applies neither of these.
-                name != CONFIG && name != "rules/audit.policy"
+                name != CONFIG && name != AUDIT_POLICY
             }
         })
     }
@@ -178,6 +198,7 @@ impl<'a> Plan<'a> {
         if is_whole && !self.copies_config && !is_per_host(&self.before, local) {
             lines += "\nkeep sluice.yaml, which differs; see --replace-config";
         }
+        lines.extend(self.installation.iter().map(Installation::describe));
         format!("{}{lines}", self.transfer.dir.display())
     }
 }
@@ -213,10 +234,14 @@ fn clusters(file: &str) -> Vec<Value> {
     documents.into_iter().filter(has_cluster).collect()
 }
 
-fn is_per_host(host: &Files, local: &Files) -> bool {
-    let has_store_replica = |config: &str| match serde_saphyr::from_str::<Value>(config) {
+pub(super) fn has_store_replica(files: &Files) -> bool {
+    let config = files.text(CONFIG);
+    match serde_saphyr::from_str::<Value>(&config) {
         Ok(parsed) => parsed.pointer("/metastore/replica").is_some(),
         Err(_) => config.contains("metastore"),
-    };
-    has_store_replica(&host.text(CONFIG)) || has_store_replica(&local.text(CONFIG))
+    }
+}
+
+fn is_per_host(host: &Files, local: &Files) -> bool {
+    has_store_replica(host) || has_store_replica(local)
 }

@@ -147,6 +147,11 @@ fn reach(rules: &RuleSet, name: &str, url: &str) -> Reach {
     }
 }
 
+/// Fails unless the replica's `/readyz` passes, with the checks that it has failed.
+pub(super) async fn readiness(replica: &Replica) -> Result<(), AdminClientError> {
+    replica.client()?.get("/readyz").await.map(drop)
+}
+
 /// The clusters that a replica with these rules serves now. It does not wait.
 pub(super) async fn served(replica: &Replica, rules: &RuleSet) -> Result<Served, AdminClientError> {
     Ok(Health::read(replica).await?.served(rules, is_in_use))

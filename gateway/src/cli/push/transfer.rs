@@ -4,7 +4,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use sluice_core::shell::shell_word;
 
@@ -40,6 +40,14 @@ mv -f .replicas.$$ .replicas.json"#;
 /// Takes pairs of a mode and a file.
 const CHMOD: &str = r#"while [ $# != 0 ]; do chmod "$1" "$2"; shift 2; done"#;
 
+/// Takes a directory, and prints the owner that root must give to new files in it.
+const OWNER: &str = r#"cd "$1"; if [ "$(id -u)" = 0 ]; then stat -c %u:%g .; fi"#;
+
+const SYNC: &str = r#"sync -f "$1""#;
+
+/// Only the gateway's user may read what it has saved.
+const STATE_OPTIONS: &str = "--times --perms --chmod=D700,F600";
+
 const RSYNC_OPTIONS: &str = "--recursive --copy-links --protect-args --timeout=60 --exclude=.* \
     --exclude=ca.key* --exclude=*-ca.key* --exclude=/tls/operator.* --exclude=/tls/**/operator.*";
 
@@ -65,6 +73,7 @@ pub(super) enum TransferError {
 }
 
 /// The way to one site directory.
+#[derive(Clone)]
 pub(super) struct Transfer {
     /// `None` for this machine.
     pub(super) host: Option<String>,
@@ -91,12 +100,22 @@ impl Transfer {
         }
     }
 
-    /// Changes nothing.
-    pub(super) fn find(args: &PushArgs, host: Option<&str>) -> Result<Self, TransferError> {
+    /// Changes nothing. Without `dir`, it takes the host's usual one.
+    pub(super) fn find(
+        args: &PushArgs,
+        host: Option<&str>,
+        dir: Option<&Path>,
+    ) -> Result<Self, TransferError> {
         let mut transfer = Transfer::local(args, PathBuf::new());
         transfer.host = host.map(str::to_owned);
         transfer.uses_sudo = args.sudo && host.is_some();
-        let inspected = transfer.shell(INSPECT, &[args.dir.clone().unwrap_or_default()])?;
+        transfer.at(dir.unwrap_or(Path::new("")))
+    }
+
+    /// The way to a directory of the same host, as that is now. Changes nothing.
+    pub(super) fn at(&self, dir: &Path) -> Result<Self, TransferError> {
+        let mut transfer = self.clone();
+        let inspected = self.shell(INSPECT, &[dir.to_owned()])?;
         let mut lines = inspected.lines();
         // Without a slash at its end, so that the record has one name for it.
         transfer.dir = Path::new(lines.next().unwrap_or_default())
@@ -114,9 +133,13 @@ impl Transfer {
 
     /// The directory, as rsync names it.
     pub(super) fn place(&self) -> String {
+        self.place_of(&self.dir)
+    }
+
+    fn place_of(&self, path: &Path) -> String {
         match &self.host {
-            Some(host) => format!("{host}:{}", self.dir.display()),
-            None => self.dir.display().to_string(),
+            Some(host) => format!("{host}:{}", path.display()),
+            None => path.display().to_string(),
         }
     }
 
@@ -172,6 +195,31 @@ impl Transfer {
         output(rsync.arg(self.place() + "/")).map(drop)
     }
 
+    /// Copies a directory of this host into `parent` on another, through this machine. It deletes
+    /// nothing on either, and rsync verifies each file.
+    pub(super) fn copy_directory(
+        &self,
+        dir: &Path,
+        target: &Transfer,
+        parent: &Path,
+    ) -> Result<(), TransferError> {
+        let parent_word = [parent.to_owned()];
+        let owner = target.shell(OWNER, &parent_word)?;
+        let private = PrivateDir::new()?;
+        let mut fetch = self.rsync(STATE_OPTIONS);
+        output(fetch.arg("--").arg(self.place_of(dir)).arg(private.path()))?;
+        let mut send = target.rsync(STATE_OPTIONS);
+        if !owner.is_empty() {
+            send.arg("-og").arg(format!("--chown={}", owner.trim()));
+        }
+        send.current_dir(private.path()).args(["--checksum", "--"]);
+        output(
+            send.args(dir.file_name())
+                .arg(target.place_of(parent) + "/"),
+        )?;
+        target.shell(SYNC, &parent_word).map(drop)
+    }
+
     pub(super) fn write_replicas(&self, text: &str) -> Result<(), TransferError> {
         self.shell(WRITE_REPLICAS, &[self.dir.clone(), text.into()])
             .map(drop)
@@ -193,11 +241,22 @@ impl Transfer {
         script: &'static str,
         words: &[PathBuf],
     ) -> Result<String, TransferError> {
+        self.shell_with_input(script, words, Stdio::null())
+    }
+
+    /// As [`Transfer::shell`].
+    pub(super) fn shell_with_input(
+        &self,
+        script: &'static str,
+        words: &[PathBuf],
+        input: Stdio,
+    ) -> Result<String, TransferError> {
         let Some(host) = &self.host else {
-            return output(Command::new("sh").args(["-ec", script, "sh"]).args(words));
+            let mut sh = Command::new("sh");
+            return output(sh.stdin(input).args(["-ec", script, "sh"]).args(words));
         };
         let mut ssh = Command::new("ssh");
-        ssh.args(SSH_OPTIONS);
+        ssh.stdin(input).args(SSH_OPTIONS);
         ssh.args(["--", host.trim_matches(['[', ']'])]);
         ssh.args(self.uses_sudo.then_some("sudo -n"));
         ssh.arg(format!("sh -ec '{script}' sh"));

@@ -2,6 +2,7 @@
 //! bridge to four hosts and HAProxy's. Each of those has an sshd, a home and an `/etc` of its own.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
@@ -115,6 +116,10 @@ impl Hosts {
         let dir = home.path();
         let mut reader = Reader::new(dir, &parts, &["replicas.md"]);
         reader.settings = format!("export KUBECONFIG={}/admin.conf\n", dir.display());
+        // These hosts have no systemd.
+        reader
+            .replacements
+            .push(("push --install", "push --allow-stopped".to_owned()));
         reader.output(SET_UP_SSH);
         reader.output(&format!(
             "ip link add name br0 address 02:00:00:00:00:01 type bridge
@@ -177,9 +182,12 @@ impl Hosts {
         printed
     }
 
+    pub(super) fn sshd_id(&self, n: usize) -> impl Display {
+        self.sshds.get(&n).unwrap().id()
+    }
+
     pub(super) fn enter(&self, n: usize) -> String {
-        let sshd = self.sshds.get(&n).unwrap();
-        format!("nsenter --net --mount --wd=. --target={}", sshd.id())
+        format!("nsenter --net --mount --wd=. --target={}", self.sshd_id(n))
     }
 
     /// Starts a command on a host, in that host's own directory.

@@ -7,7 +7,7 @@ use crate::manual::until_listed;
 
 pub(super) const RENEW: &str = "sluice init --renew --ca-cert pki/ca.crt --ca-key pki/ca.key";
 
-const RUN: &str = "sluice run --config site/sluice.yaml";
+pub(super) const RUN: &str = "sluice run --config site/sluice.yaml";
 
 /// `expire FILE` signs a certificate again, so that it ended yesterday.
 const FUNCTIONS: &str = "expire() {

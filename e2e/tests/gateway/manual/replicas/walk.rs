@@ -7,6 +7,7 @@ use sluice_e2e::namespace::in_namespace;
 use sluice_e2e::process::Process;
 
 use super::hosts::Hosts;
+use super::running::RUN;
 use crate::manual::{LIMIT, blocks, incident, roll_out, until_listed};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,8 +75,7 @@ async fn several_replicas(hosts: &mut Hosts) -> Vec<Process> {
         hosts.reader.output("cat hosts/10.0.0.3/site/rules/*"),
         tuned
     );
-    let run = hosts.reader.next("sluice run");
-    let mut processes: Vec<_> = (1..=3).map(|n| hosts.spawn(n, &run)).collect();
+    let mut processes: Vec<_> = (1..=3).map(|n| hosts.spawn(n, RUN)).collect();
     let balance = hosts.reader.next("haproxy");
     processes.push(hosts.spawn_balancer(&balance));
     let status = hosts.reader.next("sluice status");
