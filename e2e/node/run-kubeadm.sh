@@ -24,8 +24,8 @@ fi
 
 clean_up_at_exit
 # Each step needs the cluster as the one before left it.
-for step in pack-images prepare-machines init-cluster install-gateway swap-backends join-worker move-pods \
-    stop-gateway upgrade-cluster renew-certificates reboot-control-plane swap-back remove-sluice; do
+for step in pack-images prepare-machines init-cluster install-gateway upgrade-gateway swap-backends join-worker \
+    move-pods stop-gateway upgrade-cluster renew-certificates reboot-control-plane swap-back remove-sluice; do
     if [ $status != 0 ]; then
         summary+=("$(printf '%-22s not run' $step)")
     elif ! run_step $step; then

@@ -7,7 +7,10 @@ await_service_port() {
 }
 
 # run_client NAME: a new pod on the worker asks the API who it is, with a service account of that name.
+# kubectl needs the loader, which kube-proxy's image has.
 run_client() {
+    local image
+    image=registry.k8s.io/kube-proxy:$(version_of old-kubeadm)
     cat >client.yaml <<END
 apiVersion: v1
 kind: ServiceAccount
@@ -22,7 +25,7 @@ spec:
   restartPolicy: OnFailure
   containers:
   - name: kubectl
-    image: localhost/pause:1
+    image: $image
     command: [/opt/tools/kubectl, auth, whoami]
 END
     apply client.yaml
@@ -30,17 +33,25 @@ END
     prints "system:serviceaccount:default:$1" kubectl logs "$1"
 }
 
-# assert_pods_use_gateway NAME
+# assert_pods_use_gateway NAME: the Service falls back for ten seconds whenever a busy guest misses the
+# webhook's timeout, so a pod that has reached the apiserver gets successors.
 assert_pods_use_gateway() {
-    await_service_port 8443
-    await "the worker's kube-proxy" prints "$GUEST:8443" on node-2 guest iptables-save -t nat
-    run_client "$1"
-    await_audited "system:serviceaccount:default:$1"
+    local attempt
+    for attempt in 1 2 3; do
+        await_service_port 8443
+        await "the worker's kube-proxy" prints "$GUEST:8443" on node-2 guest iptables-save -t nat
+        run_client "$1-$attempt"
+        if (TIMEOUT=20 await_audited "system:serviceaccount:default:$1-$attempt"); then return; fi
+    done
+    fail "no pod has used the gateway"
 }
 
+# The command is meant to be repeated after a failure, which that timeout can cause too.
 move_pods() {
+    local command
     record_state
-    as_operator <<<'kubectl apply -f site/pods.yaml'
+    command=$(code_block roll-out 'sluice enforce pods')
+    TIMEOUT=180 await "the move of the pods" operator "$command --confirm"
     assert_pods_use_gateway after-move
     assert_undisturbed
 }

@@ -96,7 +96,7 @@ reboot_control_plane() {
     await "both nodes" kubectl wait nodes --all --for=condition=Ready
     assert_worker_uses_gateway
     assert_pods_use_gateway after-reboot
-    # For five minutes, it reports the requests that failed while the only apiserver was down.
-    await "a status without problems" guest sluice status
+    # Requests have failed while the only apiserver was down, which only a wait goes past.
+    await "a status without problems" guest sluice status --wait
     assert_unchanged '^node |^node-2 readiness '
 }

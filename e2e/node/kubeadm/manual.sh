@@ -25,7 +25,12 @@ follow() {
     as_operator <<<"$commands"
 }
 
-# A busy guest's apiserver can miss the 2 s that the check allows.
+# operator COMMAND: for `await`, which gives a command no input.
+operator() {
+    as_operator <<<"$1"
+}
+
+# Once the pods have moved, it tries their webhook, and a busy guest can miss the second that this has.
 check_live() {
     await "a passing check" guest sluice check --config site/sluice.yaml --live
 }
@@ -36,10 +41,9 @@ meet_prerequisites() {
     load_archive
     as_operator <<END
 cp release/sluice /usr/local/bin/
-cp release/config/deploy/systemd/sluice.service .
 ssh -o StrictHostKeyChecking=accept-new $GUEST true
 END
-    follow existing-load-balancer 'grep server:' | tee servers
+    guest 'grep server: /etc/kubernetes/controller-manager.conf /etc/kubernetes/scheduler.conf /etc/kubernetes/kubelet.conf' | tee servers
     ! grep -F "$ENDPOINT" servers || fail "a program of the control plane uses the balancer"
 }
 
@@ -67,11 +71,35 @@ install_gateway() {
 
     guest pkill -INT -x sluice
     wait $! || fail "the first gateway did not stop cleanly: $(tail trial.log)"
-    follow existing-load-balancer 'sluice push'
-    follow existing-load-balancer useradd
+    follow existing-load-balancer 'sluice push --install'
     memory=$(grep -oP 'give each replica \K\w+(?=i of memory)' init.log)
-    code_block existing-load-balancer MemoryMax | sed "s/2560M/$memory/" | as_operator
-    follow existing-load-balancer 'sluice status --wait'
+    prints "^MemoryMax=$(numfmt --from=iec "$memory")$" guest systemctl show sluice -p MemoryMax
+    prints '^enabled$' guest systemctl is-enabled sluice
+    operator 'sluice status --wait'
+    assert_undisturbed
+}
+
+# assert_gateway_runs FILE: the unit's process and its binary are that file of the guest.
+assert_gateway_runs() {
+    operator "cmp $1 /usr/local/bin/sluice; cmp $1 /proc/\$(systemctl show sluice -p MainPID --value)/exe"
+}
+
+# The operator works on the node, so the push replaces its own binary. A byte at the end makes a new one.
+# This comes before the swap, because a gateway without clients has no drain to wait for.
+upgrade_gateway() {
+    record_state
+    as_operator <<'END'
+cp release/sluice new
+echo >>new
+install new /usr/local/bin/sluice
+cp site/sluice.yaml good.yaml
+sed -i 's/":8443"/":22"/' site/sluice.yaml
+END
+    rejects 'its previous files are back' operator 'sluice push --install'
+    assert_gateway_runs release/sluice
+    operator 'cmp good.yaml /etc/sluice/sluice.yaml; cp good.yaml site/sluice.yaml; sluice status --wait'
+    operator 'sluice.rejected push --install'
+    assert_gateway_runs new
     assert_undisturbed
 }
 
@@ -104,7 +132,7 @@ swap_backends() {
 swap_back() {
     record_state
     check_live
-    as_operator <<<'kubectl delete -f site/pods.yaml'
+    operator 'sluice observe pods'
     await_service_port 6443
     cp "$here/kubeadm/haproxy.cfg" .
     reload_balancer
