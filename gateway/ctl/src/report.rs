@@ -11,6 +11,8 @@ use super::admin_client::with_query;
 use super::audit_files::warn;
 use super::output::{OutputFormat, print, structured};
 
+pub use render::excerpt;
+
 /// The arguments of `sluice report`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ReportArgs {
@@ -24,8 +26,17 @@ pub struct ReportArgs {
     connection: ConnectionArgs,
 }
 
-fn period(text: &str) -> Result<String, InvalidPeriod> {
+/// Validates the value of `--since`.
+///
+/// # Errors
+/// If it is no period that reports cover.
+pub fn period(text: &str) -> Result<String, InvalidPeriod> {
     parse_period(text).map(|_| text.to_owned())
+}
+
+/// The route of the report for a period.
+pub fn route(since: &str) -> String {
+    with_query("/admin/v1/report", [("since", since)])
 }
 
 /// Prints the report of the period.
@@ -33,7 +44,7 @@ fn period(text: &str) -> Result<String, InvalidPeriod> {
 /// # Errors
 /// If the admin API cannot be reached, or refuses the request.
 pub async fn run(args: ReportArgs) -> Result<(), Box<dyn std::error::Error>> {
-    let path = with_query("/admin/v1/report", [("since", args.since.as_str())]);
+    let path = route(&args.since);
     let response = args.connection.open_all()?.get(&path).await?;
     if let Some(text) = structured(args.output, &response) {
         return Ok(print(&text)?);

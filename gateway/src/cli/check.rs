@@ -1,11 +1,13 @@
 //! `sluice check`: reports every error in a configuration before a gateway uses it.
 //!
 //! It goes as far as a start would, short of opening sockets: files that are named are read and
-//! used. The exit code is 0 if a start would accept it, and 1 otherwise. Only `--live` and
-//! `--print-rbac` contact the clusters. The manifests are printed without that check.
+//! used. The exit code is 0 if a start would accept it, and 1 otherwise. Only `--live`,
+//! `--rights` and `--print-rbac` contact the clusters. The manifests are printed without that check.
 
 mod admin_tokens;
-mod manifests;
+mod checklist;
+pub(super) mod manifests;
+mod replicas;
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -16,6 +18,7 @@ use sluice_config::{Diagnostics, Loaded, RecycleBinMode, RuleSet};
 use sluice_core::runtime::{clock, memory};
 use sluice_core::text::plural;
 use sluice_ctl::clusters::NoOnlyCluster;
+use sluice_proxy::upstream::UpstreamError;
 
 use super::rules::summary;
 use crate::bootstrap::{preflight, state_dir};
@@ -29,9 +32,12 @@ pub(crate) struct CheckArgs {
     /// The configuration file.
     #[arg(short, long, value_name = "FILE", env = "SLUICE_CONFIG")]
     config: PathBuf,
-    /// Also contact each apiserver, and check certificates, permissions and request-header flags.
+    /// Also contact each apiserver, and check certificates, permissions, flags and the production checklist.
     #[arg(long)]
     live: bool,
+    /// Also ask each cluster whether the gateway has the permissions that it needs, and fail if that is unknown.
+    #[arg(long, conflicts_with_all = ["live", "print_rbac", "print_admission"])]
+    rights: bool,
     /// Print the RBAC objects that this configuration needs in a cluster, for kubectl apply. Name the cluster if there are several.
     #[arg(long, value_name = "CLUSTER", conflicts_with = "live")]
     print_rbac: Option<Option<String>>,
@@ -56,6 +62,8 @@ pub(super) enum CheckError {
         "sluice: cluster {0} has no active cascadingDelete guard for the label sluice.io/critical=true; add one, or run `kubectl delete validatingadmissionpolicybinding sluice-critical`, after which Kubernetes deletes the labelled objects whose owner or namespace was deleted\n"
     )]
     NoGuard(String),
+    #[error("sluice: {0}\n")]
+    Upstream(#[from] UpstreamError),
     #[error("sluice: {0}\n")]
     Unnamed(#[from] NoOnlyCluster),
     #[error(
@@ -114,13 +122,7 @@ fn check(args: &CheckArgs) -> Result<String, CheckError> {
         )
         .chain(admin_tokens::remark(process))
         .collect();
-    let mut live = String::new();
-    let mut errors = 0;
-    if args.live {
-        let report = block_on(control::live::check(process, rules))?;
-        live = report.to_string();
-        errors = report.errors();
-    }
+    let (live, errors) = ask_clusters(args, &loaded)?;
     if errors > 0 {
         let report = notes + &live;
         return Err(CheckError::Live { report, errors });
@@ -132,8 +134,23 @@ fn check(args: &CheckArgs) -> Result<String, CheckError> {
     ))
 }
 
+/// Returns the report of `--live` or `--rights`, and the number of its errors.
+fn ask_clusters(args: &CheckArgs, loaded: &Loaded) -> Result<(String, usize), CheckError> {
+    let Loaded { process, rules } = loaded;
+    if args.live {
+        let report = block_on(control::live::check(process, rules))?;
+        let checklist = block_on(checklist::section(loaded, &report))?;
+        Ok((format!("{report}{checklist}"), report.errors()))
+    } else if args.rights {
+        let report = block_on(control::live::check_rights(process, rules))??;
+        Ok((report.to_string(), report.errors()))
+    } else {
+        Ok((String::new(), 0))
+    }
+}
+
 /// A note for each active recycle bin that leaves `retainVolumes` unset.
-fn unset_volume_retention(rules: &RuleSet) -> impl Iterator<Item = String> {
+pub(super) fn unset_volume_retention(rules: &RuleSet) -> impl Iterator<Item = String> {
     let bins = rules.bins.iter();
     let unset = bins
         .filter(|bin| bin.spec.mode != RecycleBinMode::Off && bin.spec.retain_volumes.is_none());
@@ -219,6 +236,7 @@ tracing: { endpoint: 'https://127.0.0.1:1/v1/traces', caFile: ca.crt, samplesPer
             check(&CheckArgs {
                 config: at("gateway.yaml"),
                 live: false,
+                rights: false,
                 print_rbac: None,
                 print_admission: None,
             })
@@ -276,6 +294,7 @@ rulesDir: rules
         let output = check(&CheckArgs {
             config: at("gateway.yaml"),
             live: false,
+            rights: false,
             print_rbac: None,
             print_admission: None,
         })
@@ -299,6 +318,7 @@ rulesDir: rules
         let args = CheckArgs {
             config: at("gateway.yaml"),
             live: false,
+            rights: false,
             print_rbac: None,
             print_admission: None,
         };

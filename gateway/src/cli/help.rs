@@ -2,11 +2,12 @@
 
 use std::fmt::Write as _;
 
-const GROUPS: [(&str, &[&str]); 6] = [
+const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Set up and run",
         &["init", "check", "run", "traffic", "import", "schema"],
     ),
+    ("Roll out", &["enforce", "observe"]),
     (
         "Observe",
         &[

@@ -2,6 +2,7 @@
 //! one that needs the server's code has it here.
 
 mod completion;
+mod enforce;
 mod guard_webhook;
 mod help;
 mod init;
@@ -53,6 +54,10 @@ enum Command {
     Status(status::StatusArgs),
     /// Check the site, copy it to every replica, and reload each
     Push(push::PushArgs),
+    /// Turn features on: edit the site, apply their objects, and push
+    Enforce(enforce::EnforceArgs),
+    /// Take features back, so that they only count
+    Observe(enforce::SwitchArgs),
     /// Make a running gateway read its rules and certificates now
     Reload(reload::ReloadArgs),
     /// List, trip, reset and ramp circuit breakers
@@ -103,6 +108,8 @@ pub fn main() -> ExitCode {
         Command::Check(args) => check::run(&args),
         Command::Status(args) => call_admin(status::run(args)),
         Command::Push(args) => push::run(&args),
+        Command::Enforce(args) => enforce::enforce(&args).map_or_else(fail, |()| ExitCode::SUCCESS),
+        Command::Observe(args) => enforce::observe(&args).map_or_else(fail, |()| ExitCode::SUCCESS),
         Command::Reload(args) => call_admin(reload::run(args)),
         Command::Breaker(args) => call_admin(breaker::run(args, &mut output::Stdout)),
         Command::Cache(args) => call_admin(cache::run(args)),

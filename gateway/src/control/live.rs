@@ -211,21 +211,30 @@ impl Checks {
 
 /// Checks every cluster once. The configuration must have passed [`super::unusable`].
 pub(crate) async fn check(config: &Sourced<GatewayConfig>, rules: &RuleSet) -> Report {
-    let mut report = Report {
-        findings: certificates::check_all(&of_listeners(config), clock::wall()),
-        ..Report::default()
-    };
+    let of_files = certificates::check_all(&of_listeners(config), clock::wall());
+    let mut report = Report::of(of_files);
     report.findings.extend(distrust(config, rules));
     let checks = rules.clusters.iter().map(|configured| async move {
         let needs = needs(config, rules, configured);
-        let cluster = Cluster::spawn(needs.spec.clone()).ok()?;
-        Some(live::check(&cluster, &needs).await)
+        Box::pin(live::check(&needs)).await.ok()
     });
     for part in join_all(checks).await.into_iter().flatten() {
-        report.passed.extend(part.passed);
-        report.findings.extend(part.findings);
+        report.merge(part);
     }
     report
+}
+
+/// Checks only the gateway's permissions, in every cluster.
+pub(crate) async fn check_rights(
+    config: &Sourced<GatewayConfig>,
+    rules: &RuleSet,
+) -> Result<Report, UpstreamError> {
+    let mut report = Report::default();
+    for configured in &rules.clusters {
+        let needs = needs(config, rules, configured);
+        report.merge(Box::pin(live::check_rights(&needs)).await?);
+    }
+    Ok(report)
 }
 
 /// A finding for each cluster whose clients would reject the gateway's certificate.

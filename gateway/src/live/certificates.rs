@@ -1,5 +1,6 @@
 //! Validity periods and key usages of the configured certificates.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -11,12 +12,13 @@ use sluice_core::net::FileOrInline;
 use sluice_core::net::certificate::parse_shallow;
 use sluice_core::net::tls::{Pem, client_config};
 use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
 use super::{Finding, token};
 
 /// Enough notice to renew a certificate by hand. Short-lived ones get a tenth of their lifetime.
-pub(super) const NOTICE_SECONDS: i64 = 30 * 86_400;
+pub(crate) const NOTICE_SECONDS: i64 = 30 * 86_400;
 
 /// What a certificate file is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +67,22 @@ pub(crate) fn common_name(file: &FileOrInline) -> Option<String> {
     let (_, leaf) = parse_x509_certificate(all.first()?).ok()?;
     let name = leaf.subject().iter_common_name().next()?;
     name.as_str().ok().map(str::to_owned)
+}
+
+/// The DNS names and IP addresses for which a certificate is valid.
+pub(crate) fn names_in(certificate: &X509Certificate<'_>) -> Vec<String> {
+    let extension = certificate.subject_alternative_name().ok().flatten();
+    let names = extension.iter().flat_map(|it| &it.value.general_names);
+    let names = names.filter_map(|name| match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let ip = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+            ip.ok().map(|it| it.to_string())
+        }
+        _ => None,
+    });
+    names.collect()
 }
 
 /// The subject and a short SHA-256 fingerprint, since successive CAs often have the same name.
@@ -178,7 +196,7 @@ fn check(file: &CertificateFile, now: i64) -> Vec<Finding> {
     let from = validity.not_before;
     let until = validity.not_after;
     let notice = NOTICE_SECONDS.min((until.timestamp() - from.timestamp()) / 10);
-    let renew = "renew it; a running gateway picks up the new file";
+    let renew = "renew it, in a site with `sluice init --renew` and `sluice push`; a running gateway picks up the new file";
     let mut findings = Vec::new();
     if until.timestamp() < now {
         let problem = format!("{name} expired at {until}");

@@ -11,6 +11,7 @@ mod authorizers;
 pub(crate) mod ca_probe;
 pub(crate) mod cache;
 pub(crate) mod certificates;
+mod checklist;
 pub(crate) mod client_cas;
 pub(crate) mod control_plane;
 pub(crate) mod identity;
@@ -19,14 +20,16 @@ mod monitor;
 pub(crate) mod network_policies;
 mod orphans;
 mod owners;
-mod pods;
+pub(crate) mod pods;
 pub(crate) mod probe_coverage;
 mod published_cas;
 mod published_headers;
 pub(crate) mod request_timeout;
 pub(crate) mod rights;
 pub(crate) mod saved_feeds;
+pub(crate) mod served_names;
 pub(crate) mod service;
+mod sessions;
 mod stalled_sets;
 pub(crate) mod status;
 pub(crate) mod token;
@@ -39,15 +42,16 @@ use futures_util::future::join_all;
 use sluice_core::net::{FileOrInline, Networks};
 use sluice_core::runtime::clock;
 use sluice_proxy::upstream::{
-    Access, Cluster, ClusterSpec, EndpointView, ProbeFailure, ProbeState,
+    Access, Cluster, ClusterSpec, EndpointView, ProbeFailure, ProbeState, UpstreamError,
 };
 
 use self::certificates::CertificateFile;
 use self::client_cas::ClientCaFiles;
 use self::rights::Role;
-use crate::direct_api::Api;
+use crate::direct_api::{Api, count_nodes};
 
 pub(crate) use monitor::{monitor, readiness};
+pub(crate) use sessions::{COMMAND_TIMEOUT, Sessions};
 
 /// Longer than the default connect and health timeouts.
 const PROBED_MAX: Duration = Duration::from_secs(10);
@@ -108,7 +112,11 @@ impl Finding {
         }
     }
 
-    fn warning(subject: &str, problem: impl Into<String>, fix: impl Into<String>) -> Self {
+    pub(crate) fn warning(
+        subject: &str,
+        problem: impl Into<String>,
+        fix: impl Into<String>,
+    ) -> Self {
         Finding {
             is_error: false,
             ..Finding::error(subject, problem, fix)
@@ -149,9 +157,31 @@ pub(crate) struct Report {
     /// A line for each endpoint that accepts the gateway, and for a cache that fits.
     pub(crate) passed: Vec<String>,
     pub(crate) findings: Vec<Finding>,
+    /// The warnings that can wait until production. They are not displayed with the others.
+    pub(crate) checklist: Vec<Finding>,
+    /// The URLs of all endpoints, whether or not they respond.
+    pub(crate) endpoints: Vec<Arc<str>>,
+    /// The nodes that could be counted.
+    pub(crate) nodes: u64,
 }
 
 impl Report {
+    pub(crate) fn of(findings: Vec<Finding>) -> Self {
+        Report {
+            findings,
+            ..Report::default()
+        }
+    }
+
+    /// Adds the result of another cluster.
+    pub(crate) fn merge(&mut self, other: Report) {
+        self.passed.extend(other.passed);
+        self.findings.extend(other.findings);
+        self.checklist.extend(other.checklist);
+        self.endpoints.extend(other.endpoints);
+        self.nodes = self.nodes.saturating_add(other.nodes);
+    }
+
     pub(crate) fn errors(&self) -> usize {
         self.findings.iter().filter(|it| it.is_error).count()
     }
@@ -169,7 +199,7 @@ impl fmt::Display for Report {
             writeln!(
                 f,
                 "{level}: {}: {}",
-                finding.subject,
+                plain(&finding.subject),
                 plain(&finding.problem)
             )?;
             writeln!(f, "  fix: {}", plain(&finding.fix))?;
@@ -180,7 +210,11 @@ impl fmt::Display for Report {
 
 /// Waits until every endpoint of a new cluster has had its first health check.
 pub(crate) async fn until_probed(cluster: &Cluster) {
-    let until = clock::now() + PROBED_MAX;
+    until_probed_within(cluster, PROBED_MAX).await;
+}
+
+async fn until_probed_within(cluster: &Cluster, limit: Duration) {
+    let until = clock::now() + limit;
     let is_waiting = || {
         let all = cluster.endpoints();
         !cluster.is_probed() || all.iter().any(|it| it.probe == ProbeState::Unprobed)
@@ -192,81 +226,101 @@ pub(crate) async fn until_probed(cluster: &Cluster) {
 
 /// As [`until_probed`], but also for the endpoints that discovery finds.
 pub(crate) async fn until_discovered(cluster: &Cluster, spec: &ClusterSpec) {
-    until_probed(cluster).await;
+    let limit = PROBED_MAX + spec.health.timeout;
+    until_probed_within(cluster, limit).await;
     if spec.discovery.is_some() {
         // Discovery does not report when it is done; it needs one request.
         tokio::time::sleep(Duration::from_secs(1)).await;
-        until_probed(cluster).await;
+        until_probed_within(cluster, limit).await;
     }
 }
 
 /// Checks everything once, at every endpoint that responds.
-pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
-    until_discovered(cluster, &needs.spec).await;
+pub(crate) async fn check(needs: &Needs) -> Result<Report, UpstreamError> {
+    let sessions = Sessions::open(needs).await?;
+    let cluster = &sessions.cluster;
     let subject = subject(needs);
-    let mut report = Report::default();
-    let mut responding = Vec::new();
-    report.findings = certificates::check_all(&needs.certificates, clock::wall());
-    for endpoint in cluster.endpoints() {
-        match unusable(cluster, &endpoint) {
-            Some(finding) => report.findings.push(finding),
-            None => responding.push(endpoint.id),
-        }
-    }
-    if cluster.endpoints().is_empty() {
-        let problem = "no endpoint was found";
-        let fix = "check spec.discovery";
-        let finding = Finding::error(&subject, problem, fix);
-        report.findings.push(finding);
-    }
-    let visits = visit_all(cluster, needs, &responding).await;
-    for visit in &visits {
-        report.findings.extend(visit.findings.iter().cloned());
-        if let Some(Session { user, .. }) = &visit.session
-            && !visit.findings.iter().any(|it| it.is_error)
-        {
-            let line = format!("{} authenticates the gateway as {user}", visit.endpoint);
-            report.passed.push(line);
-        }
-        let Some(Session { api, .. }) = &visit.session else {
-            continue;
-        };
-        let endpoint = &visit.endpoint;
-        report
-            .findings
-            .extend(request_timeout::check(api, endpoint, needs).await);
-        if needs.impersonates_clients {
-            let finding = Box::pin(audit_policy::check(api, endpoint)).await;
-            report.findings.extend(finding);
-        }
-        if needs.authorizes_locally {
-            let finding = authorizers::check(api, endpoint).await;
-            report.findings.extend(finding);
-        }
-        let support = cache::check_support(api, endpoint, &needs.cache, &mut report);
-        Box::pin(support).await;
+    let mut report = Report::of(certificates::check_all(&needs.certificates, clock::wall()));
+    report.findings.extend(sessions.unreached.iter().cloned());
+    report.endpoints = Vec::from_iter(cluster.endpoints().into_iter().map(|view| view.id));
+    for visit in &sessions.visits {
+        Box::pin(check_endpoint(visit, needs, &mut report)).await;
     }
     let of_cas = Box::pin(client_cas::check(cluster, needs)).await;
     report.findings.extend(of_cas);
-    if let Some(Session { api, user }) = visits.iter().find_map(|it| it.session.as_ref()) {
-        report.findings.extend(settings(api, user, needs).await);
-        let of_headers = Box::pin(published_headers::check(api, cluster, needs)).await;
-        report.findings.extend(of_headers);
-        let missing_cas = Box::pin(published_cas::check(api, needs)).await;
-        report.findings.extend(missing_cas.unwrap_or_default());
-        if let Some(policy) = &needs.admission {
-            let finding = Box::pin(admission::check(api, policy, &subject)).await;
-            report.findings.extend(finding.unwrap_or_else(Some));
-            let orphans = Box::pin(orphans::check(api, &subject)).await;
-            report.findings.extend(orphans);
-        }
-        if let Some(entry) = &needs.pods {
-            let all = Vec::from_iter(visits.iter().filter_map(Visit::connected));
-            Box::pin(pods::check(&all, entry, &needs.spec, &mut report)).await;
-        }
-        Box::pin(cache::check(api, needs, &subject, &mut report)).await;
+    let Some(Session { api, user }) = sessions.first() else {
+        return Ok(report);
+    };
+    let all = sessions.connected();
+    report.findings.extend(settings(api, user, needs).await);
+    let of_headers = Box::pin(published_headers::check(api, cluster, needs)).await;
+    report.findings.extend(of_headers);
+    let missing_cas = Box::pin(published_cas::check(api, needs)).await;
+    report.findings.extend(missing_cas.unwrap_or_default());
+    if let Some(policy) = &needs.admission {
+        let finding = Box::pin(admission::check(api, policy, &subject)).await;
+        report.findings.extend(finding.unwrap_or_else(Some));
+        let orphans = Box::pin(orphans::check(api, &subject)).await;
+        report.findings.extend(orphans);
     }
-    report
+    if let Some(entry) = &needs.pods {
+        Box::pin(served_names::check(api, entry, needs, &mut report)).await;
+        Box::pin(pods::check(&all, entry, &needs.spec, &mut report)).await;
+    }
+    Box::pin(cache::check(api, needs, &subject, &mut report)).await;
+    let advice = Box::pin(checklist::check(&all, api, needs)).await;
+    report.checklist.extend(advice);
+    report.nodes = count_nodes(api.client()).await.unwrap_or(0);
+    Ok(report)
+}
+
+/// Checks what can differ between the apiservers of a cluster.
+async fn check_endpoint(visit: &Visit, needs: &Needs, report: &mut Report) {
+    report.findings.extend(visit.findings.iter().cloned());
+    let Some(Session { api, user }) = &visit.session else {
+        return;
+    };
+    let endpoint = &visit.endpoint;
+    if !visit.findings.iter().any(|finding| finding.is_error) {
+        let line = format!("{endpoint} authenticates the gateway as {user}");
+        report.passed.push(line);
+    }
+    let of_timeout = request_timeout::check(api, endpoint, needs).await;
+    report.findings.extend(of_timeout);
+    if needs.impersonates_clients {
+        let finding = Box::pin(audit_policy::check(api, endpoint)).await;
+        report.findings.extend(finding);
+    }
+    if needs.authorizes_locally {
+        let finding = authorizers::check(api, endpoint).await;
+        report.findings.extend(finding);
+    }
+    Box::pin(cache::check_support(api, endpoint, &needs.cache, report)).await;
+}
+
+/// Checks only the gateway's permissions. One that cannot be verified is an error.
+pub(crate) async fn check_rights(needs: &Needs) -> Result<Report, UpstreamError> {
+    let sessions = Sessions::open(needs).await?;
+    let subject = subject(needs);
+    let Some(Session { api, user }) = sessions.first() else {
+        let mut findings = sessions.failures();
+        let problem = "cannot verify the gateway's permissions at any apiserver";
+        let fix = "correct the problems above";
+        findings.push(Finding::error(&subject, problem, fix));
+        return Ok(Report::of(findings));
+    };
+    let findings = rights::check(api, user, needs, &subject).await;
+    let mut report = Report::of(findings.unwrap_or_else(|unknown| {
+        vec![Finding {
+            is_error: true,
+            ..unknown
+        }]
+    }));
+    if report.errors() == 0 {
+        let line = format!("{subject}: {user} has every permission that the gateway needs");
+        report.passed.push(line);
+    }
+    Ok(report)
 }
 
 fn subject(needs: &Needs) -> String {
@@ -334,17 +388,24 @@ impl Visit {
 }
 
 /// A connection on which an apiserver has authenticated the gateway.
-struct Session {
-    api: Api,
+pub(crate) struct Session {
+    pub(crate) api: Api,
     /// The gateway's user name.
-    user: String,
+    pub(crate) user: String,
 }
 
-async fn visit_all(cluster: &Cluster, needs: &Needs, endpoints: &[Arc<str>]) -> Vec<Visit> {
-    join_all(endpoints.iter().map(|it| visit(cluster, needs, it))).await
+/// `timeout` applies to each request, also on the sessions that are returned.
+async fn visit_all(
+    cluster: &Cluster,
+    needs: &Needs,
+    endpoints: &[Arc<str>],
+    timeout: Duration,
+) -> Vec<Visit> {
+    let visits = endpoints.iter();
+    join_all(visits.map(|endpoint| visit(cluster, needs, endpoint, timeout))).await
 }
 
-async fn visit(cluster: &Cluster, needs: &Needs, endpoint: &Arc<str>) -> Visit {
+async fn visit(cluster: &Cluster, needs: &Needs, endpoint: &Arc<str>, timeout: Duration) -> Visit {
     let mut visit = Visit {
         endpoint: Arc::clone(endpoint),
         findings: Vec::new(),
@@ -360,7 +421,8 @@ async fn visit(cluster: &Cluster, needs: &Needs, endpoint: &Arc<str>) -> Visit {
         Finding::error(endpoint, problem, fix)
     });
     let checked = async {
-        let api = connected?;
+        let mut api = connected?;
+        api.limits.timeout = timeout;
         let identity = identity::check(&api, &needs.spec, endpoint).await?;
         Ok::<_, sluice_kube::Error>((api, identity))
     };
@@ -382,7 +444,8 @@ async fn visit(cluster: &Cluster, needs: &Needs, endpoint: &Arc<str>) -> Visit {
 /// Checks what all apiservers of a cluster share.
 async fn settings(api: &Api, user: &str, needs: &Needs) -> Vec<Finding> {
     let subject = subject(needs);
-    let mut findings = rights::check(api, user, needs, &subject).await;
+    let of_rights = rights::check(api, user, needs, &subject).await;
+    let mut findings = of_rights.unwrap_or_else(|unknown| vec![unknown]);
     let of_parents = Box::pin(published_cas::check_parents(api, needs)).await;
     findings.extend(of_parents.unwrap_or_default());
     if needs.sends_token_reviews {

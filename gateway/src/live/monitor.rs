@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use http::StatusCode;
 use sluice_core::runtime::clock;
+use sluice_kube::Limits;
 use sluice_policy::authn::{Authenticator, KeySource};
 use sluice_proxy::upstream::{Access, Cluster, ProbeFailure, ProbeState};
 use tokio::sync::watch;
@@ -183,7 +184,8 @@ impl Monitor {
                     .await;
             }
         };
-        let (visits, ()) = tokio::join!(visit_all(cluster, needs, &checkable), keys);
+        let visits = visit_all(cluster, needs, &checkable, Limits::SMALL.timeout);
+        let (visits, ()) = tokio::join!(visits, keys);
         for visit in &visits {
             let before = self.access.get(&visit.endpoint).cloned();
             let access = visit.access.clone().or_else(|| before.clone());

@@ -1,5 +1,5 @@
-//! The checks of `check --live` for the move of the `kubernetes` Service. Before `pods.yaml` is
-//! applied, they only warn of what the move would break.
+//! The checks for the move of the `kubernetes` Service. Before `pods.yaml` is applied,
+//! `check --live` only warns of what the move would break, and `enforce pods` stops for it.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,13 +9,11 @@ use sluice_core::text_file;
 use sluice_proxy::upstream::ClusterSpec;
 
 use super::service::{self, SUBJECT};
+use super::sessions::Connected;
 use super::{Finding, PodEntry, Report, network_policies};
 use crate::direct_api::{Api, text};
 use crate::publish::manifest::Registration;
 use crate::publish::{self, Slice, Write, lookup};
-
-/// An apiserver's URL, and a connection to it.
-type Connected<'a> = (&'a str, &'a Api);
 
 pub(super) async fn check(
     all: &[Connected<'_>],
@@ -62,10 +60,34 @@ pub(super) async fn check(
     if planned.is_some() && planned != applied {
         let file = shell_word(&entry.manifest);
         let problem = format!("the cluster's webhooks have other replicas or CAs than {file}");
-        let fix = format!("kubectl apply -f {file}");
+        let fix = format!("run `sluice enforce pods`, or `kubectl apply -f {file}`");
         findings.push(Finding::warning(SUBJECT, problem, fix));
     }
     try_writes(all, registration.urls.len(), report).await;
+}
+
+/// Everything that a move would break, or that cannot be ruled out. It reads the cluster's objects
+/// as the `operator`, because the gateway gets some of the rights only with the move.
+pub(crate) async fn obstacles(
+    all: &[Connected<'_>],
+    operator: &Api,
+    entry: &PodEntry,
+    spec: &ClusterSpec,
+    registration: &Registration,
+) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(reconcilers(all, true).await);
+    findings.extend(policies(all, operator, registration).await);
+    let of_replicas = async {
+        let mut found = service::check(operator, entry, spec).await?;
+        found.extend(service::check_balancers(operator, entry).await?);
+        Ok::<_, sluice_kube::Error>(found)
+    };
+    findings.extend(Box::pin(of_replicas).await.unwrap_or_else(|error| {
+        let problem = format!("cannot check whether pods could use the gateways: {error}");
+        let fix = "use the kubeconfig of a cluster administrator";
+        vec![Finding::error(SUBJECT, problem, fix)]
+    }));
+    findings
 }
 
 /// Reports apiservers that would not take a moved Service back.
@@ -113,7 +135,7 @@ async fn policies(all: &[Connected<'_>], api: &Api, registration: &Registration)
         Err(error) => {
             let problem =
                 format!("cannot tell whether a NetworkPolicy blocks the gateways: {error}");
-            let fix = "allow the gateway to list networkpolicies, or review them yourself";
+            let fix = "grant the right to list networkpolicies, or review them yourself";
             vec![Finding::warning(SUBJECT, problem, fix)]
         }
     }
@@ -124,7 +146,7 @@ fn joined<'a>(addresses: impl IntoIterator<Item = &'a SocketAddr>) -> String {
 }
 
 /// Every apiserver must get the same list from the webhooks, or each undoes the others' writes.
-async fn try_writes(all: &[Connected<'_>], replicas: usize, report: &mut Report) {
+pub(crate) async fn try_writes(all: &[Connected<'_>], replicas: usize, report: &mut Report) {
     let mut results = Vec::new();
     for (endpoint, api) in all {
         match Slice::rewrite(api, Write::DryRun).await {

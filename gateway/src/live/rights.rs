@@ -446,7 +446,25 @@ async fn missing(api: &Api, role: &Role) -> Result<Vec<String>, Error> {
     Ok(missing)
 }
 
-pub(super) async fn check(api: &Api, user: &str, needs: &Needs, subject: &str) -> Vec<Finding> {
+/// The roles and bindings that would give the user of `api` the required permissions that it lacks.
+/// It leaves optional roles alone, which an operator may have narrowed on purpose.
+pub(crate) async fn grants(api: &Api, roles: &[Role], user: &str) -> Result<Vec<Value>, Error> {
+    let mut objects = Vec::new();
+    for role in roles.iter().filter(|role| role.is_required) {
+        if !missing(api, role).await?.is_empty() {
+            objects.extend(role.objects(user));
+        }
+    }
+    Ok(objects)
+}
+
+/// A finding for each role that the user lacks. The error is a warning that this is unknown.
+pub(super) async fn check(
+    api: &Api,
+    user: &str,
+    needs: &Needs,
+    subject: &str,
+) -> Result<Vec<Finding>, Finding> {
     let mut findings = Vec::new();
     for role in &needs.roles {
         let missing = match missing(api, role).await {
@@ -455,8 +473,7 @@ pub(super) async fn check(api: &Api, user: &str, needs: &Needs, subject: &str) -
             Err(error) => {
                 let problem = format!("cannot verify the permissions of {user}: {error}");
                 let fix = "allow it to create selfsubjectaccessreviews";
-                findings.push(Finding::warning(subject, problem, fix));
-                break;
+                return Err(Finding::warning(subject, problem, fix));
             }
         };
         let purpose = role.purpose;
@@ -467,7 +484,7 @@ pub(super) async fn check(api: &Api, user: &str, needs: &Needs, subject: &str) -
             fix: format!("{} | kubectl apply -f -", needs.print_rbac),
         });
     }
-    findings
+    Ok(findings)
 }
 
 pub(super) async fn may_review_tokens(api: &Api) -> Result<bool, Error> {

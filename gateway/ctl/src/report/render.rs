@@ -56,25 +56,48 @@ fn shown(is_observed: bool, actual: u64, would: u64) -> (bool, bool) {
     (actual > 0 || !is_observed, would > 0 || is_observed)
 }
 
-pub(super) fn report(report: &Report, replicas: Option<&str>) -> String {
+fn title(report: &Report, replicas: Option<&str>) -> Page {
     let [from, to] = [report.from, report.to].map(timestamp);
     let replicas = replicas.map(|it| format!(", on {it} replicas"));
-    let mut page = Page(format!(
+    Page(format!(
         "From {from} to {to}{}\n",
         replicas.as_deref().unwrap_or("")
-    ));
-    let seconds = report.to.saturating_sub(report.from).max(1);
+    ))
+}
+
+fn seconds(report: &Report) -> u64 {
+    report.to.saturating_sub(report.from).max(1)
+}
+
+fn cache(page: &mut Page, report: &Report) {
     let is_observed = report.has(Feature::Cache, Mode::Observe);
     page.heading("Taken off the apiservers");
-    shares(&mut page, &report.offload, seconds, is_observed);
+    shares(page, &report.offload, seconds(report), is_observed);
     let compared = report.comparisons;
     if is_observed || compared.total > 0 {
         let [total, differences] = [compared.total, compared.differences].map(count);
         page.line("Comparisons", &total);
         page.line("Differences", &differences);
     }
+}
+
+/// The lines of a report about these features. `replicas` says how many it covers.
+pub fn excerpt(report: &Report, replicas: Option<&str>, features: &[Feature]) -> String {
+    let mut page = title(report, replicas);
+    if features.contains(&Feature::Cache) {
+        cache(&mut page, report);
+    }
+    if features.iter().any(|feature| *feature != Feature::Cache) {
+        protection(&mut page, report, |feature| features.contains(&feature));
+    }
+    page.0
+}
+
+pub(super) fn report(report: &Report, replicas: Option<&str>) -> String {
+    let mut page = title(report, replicas);
+    cache(&mut page, report);
     rankings(&mut page, &report.offload);
-    protection(&mut page, report);
+    protection(&mut page, report, |_| true);
     let stored = &report.stored;
     page.heading("Stored in etcd");
     for (n, it) in stored.largest.iter().enumerate() {
@@ -85,11 +108,25 @@ pub(super) fn report(report: &Report, replicas: Option<&str>) -> String {
     page.list("By client", &stored.clients);
     page.list("By resource", &stored.resources);
     page.list("Most written objects", &stored.objects);
-    cost(&mut page, &report.cost, seconds, replicas.is_some());
+    cost(&mut page, &report.cost, seconds(report), replicas.is_some());
     if let Some(next) = &report.next {
         page.heading(&format!("Next: {}", next.advice));
+        if let Some(word) = enforce_word(next.feature) {
+            page.line("With a site", &format!("sluice enforce {word}"));
+        }
     }
     page.0
+}
+
+/// The argument of `sluice enforce` that turns a feature on.
+fn enforce_word(feature: Feature) -> Option<&'static str> {
+    match feature {
+        Feature::Overload => Some("overload"),
+        Feature::Cache => Some("cache"),
+        Feature::Guards => Some("guards"),
+        Feature::Bin => Some("bin"),
+        Feature::RateRules => None,
+    }
 }
 
 /// What a cache would serve, for a log that covers so many seconds.
@@ -139,7 +176,7 @@ fn rankings(page: &mut Page, offload: &Offload) {
     page.list("Clients that would gain", &offload.clients);
 }
 
-fn protection(page: &mut Page, report: &Report) {
+fn protection(page: &mut Page, report: &Report, is_wanted: impl Fn(Feature) -> bool) {
     let counts = &report.protection;
     page.heading("Stopped or saved");
     for (feature, label, actual, would) in [
@@ -158,6 +195,9 @@ fn protection(page: &mut Page, report: &Report) {
         ),
         (Feature::Guards, "Denied", counts.denied, counts.would_deny),
     ] {
+        if !is_wanted(feature) {
+            continue;
+        }
         let (shows_actual, shows_would) = shown(report.has(feature, Mode::Observe), actual, would);
         let unit = if feature == Feature::Guards {
             "by guards"
@@ -172,8 +212,13 @@ fn protection(page: &mut Page, report: &Report) {
             page.line(&label, &format!("{} {unit}", count(would)));
         }
     }
-    page.list("Clients stopped", &counts.clients);
-    page.list("Would have stopped", &counts.would_stop_clients);
+    if is_wanted(Feature::Overload) {
+        page.list("Clients stopped", &counts.clients);
+        page.list("Would have stopped", &counts.would_stop_clients);
+    }
+    if !is_wanted(Feature::Bin) {
+        return;
+    }
     let bin = if report.has(Feature::Bin, Mode::Enforce) {
         format!(
             "batches: {}, objects: {}",

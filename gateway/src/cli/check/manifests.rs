@@ -20,7 +20,7 @@ use crate::direct_api::text;
 use crate::live::{Needs, admission, identity, rights};
 
 const RBAC: &str = "rbac.yaml";
-const ADMISSION: &str = "admission.yaml";
+pub(in crate::cli) const ADMISSION: &str = "admission.yaml";
 
 /// The label that all printed objects have, as a JSON pointer.
 const PART_OF: &str = "/metadata/labels/app.kubernetes.io~1part-of";
@@ -63,7 +63,7 @@ fn load(file: &Path, cluster: Option<&str>) -> Result<(Loaded, Needs), CheckErro
 }
 
 /// A line for each of the site's copies that fits none of its clusters.
-pub(super) fn outdated(loaded: &Loaded) -> Vec<String> {
+pub(in crate::cli) fn outdated(loaded: &Loaded) -> Vec<String> {
     let Loaded { process, rules } = loaded;
     let names = rules.clusters.iter().map(|cluster| &cluster.metadata.name);
     let all = names.filter_map(|name| control::live::needs_of(process, rules, name).ok());
@@ -110,14 +110,14 @@ fn advice(copy: &Path, command: Option<&String>) -> String {
 
 /// `None` if the file is missing, or is something else by that name, such as an apiserver's
 /// admission configuration.
-fn read(file: &Path) -> Option<Vec<Value>> {
+pub(in crate::cli) fn read(file: &Path) -> Option<Vec<Value>> {
     let objects = parse(&text_file::read(file).ok()?);
     let is_printed = |object: &Value| text(object, PART_OF) == "sluice";
     (objects.is_empty() || objects.iter().any(is_printed)).then_some(objects)
 }
 
 /// Comments and layout make no difference. Invalid YAML has no objects.
-fn parse(text: &str) -> Vec<Value> {
+pub(in crate::cli) fn parse(text: &str) -> Vec<Value> {
     serde_saphyr::from_multiple(text).unwrap_or_default()
 }
 

@@ -5,6 +5,7 @@
 //! and `limits` combines those with the policy's keys and the gateway's endpoints. Those two do no
 //! I/O. A limit that is too low would hold back a healthy writer, so a doubtful one stays unknown.
 
+mod flags;
 mod host;
 mod limits;
 mod objects;
@@ -21,6 +22,7 @@ use sluice_proxy::upstream::Cluster;
 use tokio::sync::watch;
 use tokio::time::sleep_until;
 
+pub(super) use flags::apiserver_flags;
 pub(crate) use limits::{Source, Sources};
 use reader::Reader;
 
