@@ -153,7 +153,8 @@ impl Cluster {
         let report = succeeds(check.arg(pod.config()));
         let user = "as system:serviceaccount:sluice:sluice";
         assert!(report.contains(user), "{report}");
-        assert!(!report.contains("warning"), "{report}");
+        let (trial, _) = report.split_once("Before production:").unwrap();
+        assert!(!trial.contains("warning"), "{report}");
         let ca = pod.path("/etc/sluice/tls/admin-ca.crt");
         let admin = Client::new(self.admin_port, &ca, None).with_token("secret");
         let mut gateway = Gateway::new(&pod.root, &pod.config(), admin);

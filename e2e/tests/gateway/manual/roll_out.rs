@@ -60,32 +60,24 @@ pub(super) async fn follow(reader: &mut Reader, pki: &ClusterPki, apiserver: &Ap
     assert!(deleted.headers.contains_key("warning"));
     assert_eq!(reader.metric(&["sluice_cache_differences_total"]), 0);
 
-    reader.run("overload.yaml", &["LANE"]);
-    reader
-        .until_json("sluice overload", |it| it["items"][0]["mode"] == "enforce")
-        .await;
-
-    reader.run("cache.yaml", &["configmaps", "ready"]);
+    let confirmed = "overload: enforce, cache: enforce, guards: enforce, bin: enforce";
+    reader.run("sluice enforce overload", &["Differences", confirmed]);
+    assert_eq!(
+        reader.json("sluice overload")["items"][0]["mode"],
+        "enforce"
+    );
     let is_observing = |status: &Value| status["observing"].is_array();
-    reader
-        .until_json("sluice cache status", |it| !is_observing(it))
-        .await;
+    assert!(!is_observing(&reader.json("sluice cache status")));
     let served = traffic.run().await;
     println!("would have served {would_serve}, and served {served}");
     assert!(served > 0 && served.abs_diff(would_serve) * 10 <= served);
 
-    reader.run("guards.yaml", &["default/nodes"]);
-    let observing = |guards: &Value| {
-        let guards = guards["items"].as_array().unwrap().iter();
-        guards.filter(|it| it["mode"] == "observe").count()
-    };
-    reader
-        .until_json("sluice guard list", |it| observing(it) == 1)
-        .await;
+    let guards = reader.json("sluice guard list");
+    let guards = guards["items"].as_array().unwrap().iter();
+    assert_eq!(guards.filter(|guard| guard["mode"] == "observe").count(), 1);
     let denied = delete_protected_deployment(&admin, "enforced").await;
     assert!(denied.status == 403 && denied.headers.contains_key(ORIGIN));
 
-    reader.run("bin.yaml", &[]);
     eventually("a saved ConfigMap", LIMIT, || async {
         let object = json!({"metadata": {"name": "saved"}}).to_string();
         admin.send("POST", CONFIG_MAPS, object).await.unwrap();
@@ -97,14 +89,19 @@ pub(super) async fn follow(reader: &mut Reader, pki: &ClusterPki, apiserver: &Ap
     })
     .await;
 
+    // A single gateway cannot take the pods.
+    let pods = reader.next("sluice enforce pods");
+    reader.expect(pods.trim(), 1, &["pods.yaml is missing"]);
+
     let watch = traffic.cached_watch().await;
-    reader.run("mode: observe", &[]);
+    reader.run("sluice observe cache", &["cache: observe"]);
     let ended = tokio::time::timeout(LIMIT, http_body_util::BodyExt::collect(watch)).await;
     ended.unwrap().unwrap();
     reader.until_json("sluice cache status", is_observing).await;
     assert_eq!(reader.blocks, [""; 0], "the test does not run these");
 
     comparisons::both_faults_are_reported(reader, &traffic, &admin, &client).await;
+    reader.expect("sluice enforce cache", 1, &["the cache has differed"]);
     assert_no_panic(&reader.dir.join("gateway.log"));
 }
 

@@ -8,6 +8,8 @@
 mod access;
 mod balancers;
 mod cache_support;
+mod checklist;
+mod enforce;
 mod findings;
 mod hardened;
 mod kubeadm;

@@ -15,6 +15,7 @@ use sluice_e2e::process::eventually;
 use sluice_e2e::sluice::{Gateway, binary};
 use sluice_e2e::store::Store;
 
+use super::checklist::without_checklist;
 use super::nodes::{LIMIT, until_status};
 
 /// An apiserver with its store, CAs and an administrator.
@@ -130,12 +131,14 @@ impl K3sLikeCluster {
         text
     }
 
-    /// The report of `check --live`, once it exits with this code.
+    /// The report of `check --live` up to its checklist, once it exits with this code.
     pub(super) async fn check(&self, site: &str, code: i32) -> String {
         let command = format!("check --config {site}/sluice.yaml --live");
         eventually(&command, LIMIT, || async {
             match self.try_sluice(&command) {
-                (actual, report) if actual == Some(code) => Ok(report),
+                (actual, report) if actual == Some(code) => {
+                    Ok(without_checklist(&report).to_owned())
+                }
                 (_, report) => Err(report),
             }
         })

@@ -1,0 +1,5 @@
+//! `sluice enforce` and `sluice observe`.
+
+mod files;
+mod replicas;
+mod single;
