@@ -32,6 +32,8 @@ tests:
     values: 0+100x30
   - series: 'sluice_rule_refused_total{job="sluice",instance="a",rule="lists"}'
     values: 0+600x30
+  - series: 'sluice_rule_admitted_total{job="sluice",instance="a",rule="lists"}'
+    values: 0+60x30
   - series: 'sluice_breaker_open{job="sluice",instance="a",scope="client",name="jane",phase="open"}'
     values: 1x10 stale
   - series: 'sluice_breaker_open{job="sluice",instance="a",scope="client",name="jane",phase="ramp"}'
@@ -200,6 +202,11 @@ tests:
     values: 0+100x30
   - series: 'sluice_rule_refused_total{job="sluice",instance="a",rule="lists"}'
     values: 0+6x30
+  # A quota that slows its clients down.
+  - series: 'sluice_rule_refused_total{job="sluice",instance="a",rule="quota"}'
+    values: 0+600x30
+  - series: 'sluice_rule_admitted_total{job="sluice",instance="a",rule="quota"}'
+    values: 0+300x30
   - series: 'sluice_breaker_open{job="sluice",instance="a",scope="client",name="jane",phase="open"}'
     values: 1x10 stale
   - series: 'sluice_guard_latched{job="sluice",instance="a",guard="nodes"}'

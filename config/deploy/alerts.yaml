@@ -56,11 +56,14 @@ groups:
       runbook_url: docs/troubleshooting.md#sluicehighlatency
 
   - alert: SluiceRuleRejecting
-    expr: rate(sluice_rule_refused_total[5m]) > 1
+    # A limit that works rejects some requests, and its clients back off.
+    expr: |
+      rate(sluice_rule_refused_total[5m]) > 1
+        unless rate(sluice_rule_refused_total[5m]) <= 9 * rate(sluice_rule_admitted_total[5m])
     for: 15m
     labels: { severity: warning }
     annotations:
-      summary: "Rule {{ $labels.rule }} rejects {{ $value | humanize }} requests per second on {{ $labels.instance }}."
+      summary: "Rule {{ $labels.rule }} rejects nearly all its requests on {{ $labels.instance }}: {{ $value | humanize }} per second."
       runbook_url: docs/troubleshooting.md#sluicerulerejecting
 
   - alert: SluiceOverloaded
