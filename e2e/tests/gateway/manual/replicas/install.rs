@@ -130,6 +130,8 @@ async fn a_failed_upgrade_puts_back_the_binary_that_ran() {
         "{BUILD}; install new hosts/10.0.0.1/bin/sluice
          cp site/sluice.yaml good.yaml; sed -i 's/:8443/:22/' site/sluice.yaml"
     ));
+    // A replica that is not ready would go first.
+    reader.output("sluice status --wait");
     let enter = site.hosts.enter(1);
     let push = format!("{enter} sh -c \"cd $PWD && /usr/local/bin/{INSTALL}\"");
     let expected = [

@@ -57,9 +57,17 @@ impl Installed {
 
     pub(super) async fn start() -> Installed {
         let mut site = Installed::prepare().await;
-        site.grant_rights();
-        site.hosts.reader.output("sluice push --install");
+        site.install();
         site
+    }
+
+    /// The hosts get the binary by a link if they can, which spares the upload of a large debug build.
+    pub(super) fn install(&mut self) {
+        self.grant_rights();
+        self.hosts.reader.output(
+            "for dir in hosts/10.0.0.[12]/bin; do ln -L bin/sluice $dir/ || cp -L bin/sluice $dir/; done
+             sluice push --install",
+        );
     }
 
     /// Starts the site's HAProxy, and sends writes through it.

@@ -11,10 +11,9 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 async fn start_with_bin() -> Installed {
     let mut site = Installed::prepare().await;
-    site.grant_rights();
     let enable = "sed -i 's/mode: off.*/mode: enforce/' site/rules/bin.yaml";
-    let reader = &site.hosts.reader;
-    reader.output(&format!("{enable}; sluice push --install"));
+    site.hosts.reader.output(enable);
+    site.install();
     for n in [1, 2] {
         let client = site.hosts.replica(n, &site.hosts.pki.admin);
         let object = json!({"metadata": {"name": format!("through-{n}")}}).to_string();
