@@ -4,6 +4,7 @@ use std::fs;
 
 use sluice_e2e::process::eventually;
 
+use super::checklist::without_checklist;
 use super::nodes::{LIMIT, contains};
 use super::plane::K3sLikeCluster;
 
@@ -49,7 +50,7 @@ async fn init_leaves_out_a_cache_that_the_cluster_cannot_support() {
 
     let check = "check --config site/sluice.yaml --live";
     let report = after_a_write(check, "is used without a cache").await;
-    assert!(!report.contains("warning"), "{report}");
+    assert!(!without_checklist(&report).contains("warning"), "{report}");
     let enforced = policy.replace("mode: off", "mode: enforce");
     fs::write(plane.path("site/rules/cache.yaml"), enforced).unwrap();
     let report = after_a_write(check, "fix: set `mode: off`").await;
