@@ -77,9 +77,7 @@ pub(in crate::cli) enum SwitchError {
     Admin(#[from] AdminClientError),
     #[error("cannot read the report: {0}")]
     MalformedReport(#[from] serde_json::Error),
-    #[error(
-        "nothing was changed, because the cache and pods need every replica to respond; see `sluice status`"
-    )]
+    #[error("nothing was changed, because not every replica responds; see `sluice status`")]
     MissingReplicas,
     #[error(
         "nothing was changed, because the cache has differed from the apiservers in {0} of its comparisons; the gateway's log has each difference. Once the cause is gone, leave them out with --since"

@@ -56,11 +56,6 @@ pub(super) struct Departure<'a> {
     source: Option<Plan<'a>>,
 }
 
-/// Whether any cluster's deletions are saved.
-pub(super) fn has_bin(rules: &RuleSet) -> bool {
-    longest_keep(rules).is_some()
-}
-
 fn longest_keep(rules: &RuleSet) -> Option<std::time::Duration> {
     let names = rules
         .clusters

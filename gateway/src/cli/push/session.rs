@@ -13,7 +13,7 @@ use super::local::LocalSite;
 use super::objections::{self, Force, Objection};
 use super::plan::{self, Plan, PlanError};
 use super::record::Record;
-use super::removal::{self, Departure};
+use super::removal::Departure;
 use super::replica_list::KnownReplicas;
 use super::transfer::{self, Transfer};
 use super::{PushArgs, PushError, bin_keys, conclude, named, report, rights};
@@ -159,9 +159,9 @@ impl Session<'_> {
         Ok((plan, objections))
     }
 
-    /// Whether a removal goes on if its batches cannot be moved. A bin that is off restores none.
+    /// Whether a removal goes on if its batches cannot be moved. A bin that is off may still have some.
     fn may_lose_batches(&self) -> bool {
-        Force::Bin.is_among(&self.args.force) || !removal::has_bin(&self.site.rules)
+        Force::Bin.is_among(&self.args.force)
     }
 
     async fn plan_removal<'r>(

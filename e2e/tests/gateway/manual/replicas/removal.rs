@@ -96,6 +96,9 @@ async fn a_bin_that_cannot_be_moved_is_named_and_given_up_only_on_request() {
         "the deletions that went through it in the last",
     ];
     reader.expect("sluice push", 1, &unknown);
+    reader.output("sed -i 's/mode: enforce/mode: off/' site/rules/bin.yaml");
+    reader.expect("sluice push", 1, &["--force=bin"]);
+    reader.output("cp bin.yaml site/rules");
     reader.expect(
         "sluice push --force=bin",
         0,
