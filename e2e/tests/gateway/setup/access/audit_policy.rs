@@ -23,11 +23,11 @@ pub(super) async fn check(plane: &K3sLikeCluster) {
     plane.sluice(&format!("{init} --out trial --identity impersonate"), 0);
     let apply = format!("apply -f {}", plane.path("trial/rbac.yaml").display());
     plane.kubectl(&apply);
-    until_reported(plane, "\n1 error\n").await;
+    until_reported(plane, |report| report.matches("\nerror: ").count() == 1).await;
 
     // Before Kubernetes 1.36 there is no `/flagz` either.
     plane.kubectl("delete clusterrole sluice-flags");
-    until_reported(plane, "--print-rbac").await;
+    until_reported(plane, |report| report.contains("--print-rbac")).await;
     plane.kubectl(&apply);
 
     // With only tokens, which it passes on, the gateway impersonates nobody.
@@ -38,11 +38,11 @@ pub(super) async fn check(plane: &K3sLikeCluster) {
     assert!(!report.contains("audit policy"), "{report}");
 }
 
-/// Waits for a failing check that has `words` besides the finding.
-async fn until_reported(plane: &K3sLikeCluster, words: &str) {
-    let report = eventually(words, LIMIT, || async {
+/// Waits for a failing check whose report `is_awaited`, and has the finding.
+async fn until_reported(plane: &K3sLikeCluster, is_awaited: fn(&str) -> bool) {
+    let report = eventually("the check's errors", LIMIT, || async {
         let report = plane.check("trial", 1).await;
-        if report.contains(words) {
+        if is_awaited(&report) {
             Ok(report)
         } else {
             Err(report)
