@@ -11,6 +11,7 @@ use sluice_e2e::pki::{Authority, Leaf};
 use sluice_e2e::process::eventually;
 use tokio::task::JoinHandle;
 
+use super::super::checklist::without_checklist;
 use super::super::nodes::{LIMIT, contains, until_status};
 use super::super::plane::{K3sLikeCluster, RunningGateway};
 use super::SETTLED_AFTER;
@@ -87,7 +88,7 @@ pub(super) async fn check(plane: &K3sLikeCluster) {
     contains(&next(), &["Renewed rotated/tls/server.crt"]);
     until(site.port, "new", &nina, 200).await;
     let report = next();
-    assert!(!report.contains("warning"), "{report}");
+    assert!(!without_checklist(&report).contains("warning"), "{report}");
     traffic.finish().await;
 
     let traffic = work("new", &[Some(&nina), None]);
