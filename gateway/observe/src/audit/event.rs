@@ -65,6 +65,10 @@ pub struct Event {
     pub content_bytes: u64,
     /// How long the request waited in a rule's queue.
     pub waited: Option<Duration>,
+    /// The last reason for which the overload policy made it wait, in a word.
+    pub wait_reason: Option<&'static str>,
+    /// The key of the bucket that rejected it, which all clients of that bucket share.
+    pub bucket: Option<Arc<str>>,
     /// The flow rule that matched.
     pub rule: Option<Arc<str>>,
     /// The stage that rejected the request, if the response is the gateway's own.
@@ -160,6 +164,8 @@ impl Event {
             attempts: 0,
             content_bytes: 0,
             waited: None,
+            wait_reason: None,
+            bucket: None,
             rule: None,
             refused_by: None,
             trace: None,
