@@ -349,6 +349,11 @@ impl Trace {
         event.would_wait = admission.would_wait();
     }
 
+    /// Records the key of the bucket that rejected the request.
+    pub(super) fn set_bucket(&mut self, key: Arc<str>) {
+        self.event_mut().bucket = Some(key);
+    }
+
     /// Records the guards that would have denied the request, and one that an override bypassed.
     pub(super) fn set_guard_results<'a>(
         &mut self,
