@@ -59,7 +59,7 @@ pub struct RateRule {
     pub exempt: Located<bool>,
     /// Rejects all matching requests. With the verb `delete`, it also rejects `deletecollection`.
     pub refuse: Option<Located<Refuse>>,
-    /// The error message for `refuse`.
+    /// Added to the rejections by `refuse` or by a limit, such as whom to ask.
     pub message: Option<Located<String>>,
     /// Rules in one object with the same `share` use one set of counters. Their limits must be
     /// equal.

@@ -235,9 +235,9 @@ fn check_refusal(rule: &RateRule, has_limit: bool, report: &mut Report<'_>) {
         report.error(refuse.at, message, "keep one of them");
     }
     if let Some(message) = &rule.message {
-        if rule.refuse.is_none() {
-            let error = format!("rule `{name}` has a `message` but no `refuse`");
-            report.error(message.at, error, "remove it: a limit describes itself");
+        if rule.refuse.is_none() && !has_limit {
+            let error = format!("rule `{name}` has a `message` but no limit or `refuse`");
+            report.error(message.at, error, "remove it: only a rejection shows it");
         } else if message.len() > MESSAGE_BYTES_MAX {
             let error = format!("the message is longer than {MESSAGE_BYTES_MAX} bytes");
             report.error(message.at, error, "shorten it, or link to a page");

@@ -74,8 +74,8 @@ fn shapes_and_networks_make_a_rule_narrower() {
 fn a_wrong_rule_is_explained() {
     for (rule, expected) in [
         (
-            "message: no, cost: {perSecond: 1}",
-            "has a `message` but no `refuse`",
+            "message: no, exempt: true",
+            "has a `message` but no limit or `refuse`",
         ),
         ("bytes: {perSecond: 0B}", "bytes.perSecond is zero"),
         ("refuse: busy, cost: {perSecond: 1}", "combines `refuse`"),

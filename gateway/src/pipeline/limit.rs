@@ -1,4 +1,8 @@
 //! Applies circuit breakers, rate rules and load shedding, and waits for tokens and permits.
+//!
+//! The audit event's `bucket` gets the name of the bucket that rejected the request, or else the
+//! names of all that it drew from, separated by spaces. A name includes its rule or `share`, as in
+//! `limits/lists,user=alice`.
 
 use std::sync::Arc;
 
@@ -6,7 +10,7 @@ use sluice_core::runtime::clock;
 use sluice_core::runtime::memory::Memory;
 use sluice_core::status::Refusal;
 use sluice_observe::audit::Recorder;
-use sluice_policy::rules::{Admission, ClientRequest, Entry, Waiting};
+use sluice_policy::rules::{Admission, ClientRequest, Entry, Rejected, Waiting};
 
 use super::exchange::Exchange;
 use super::layer::RequestStage;
@@ -30,6 +34,14 @@ fn request_of(exchange: &Exchange) -> ClientRequest<'_> {
         source: Some(exchange.client.ip()),
         is_unverified: exchange.caller.is_unverified(),
     }
+}
+
+/// Records the bucket of a rejection, and returns its response.
+fn record(rejected: Rejected, exchange: &mut Exchange) -> Refusal {
+    if let Some(bucket) = rejected.bucket {
+        exchange.trace.set_bucket(bucket);
+    }
+    *rejected.refusal
 }
 
 /// Rejects an admitted request for a trip or a ban that has come while it waited.
@@ -71,11 +83,12 @@ impl Limit {
             // By then the connection takes no new requests, so the retry goes to another process.
             let draining = exchange.connection.drain.ending.cancelled();
             if tokio::time::timeout_at(due.into(), draining).await.is_ok() {
-                return Err(waiting.give_up(clock::now()));
+                return Err(record(waiting.give_up(clock::now()), exchange));
             }
             self.shed(exchange)?;
         }
-        waiting.turn(clock::now).await
+        let turn = waiting.turn(clock::now).await;
+        turn.map_err(|rejected| record(rejected, exchange))
     }
 }
 
@@ -87,7 +100,11 @@ impl RequestStage for Limit {
             .flows
             .enter(&request_of(exchange), clock::now());
         exchange.trace.end_span(span::MATCH, started);
-        let entry = entry?;
+        let mut entry = entry.map_err(|rejected| record(rejected, exchange))?;
+        // It has its tokens now, even if it is shed or its client leaves while it waits.
+        if let Some(buckets) = entry.take_buckets() {
+            exchange.trace.set_bucket(buckets);
+        }
         if !entry.is_exempt() {
             self.shed(exchange)?;
         }

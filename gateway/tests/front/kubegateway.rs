@@ -119,9 +119,9 @@ impl InForce {
         let route = snapshot.route(None, Some("c1.example:6443")).unwrap();
         let info = RequestInfo::parse(&method, &path.parse().unwrap(), &HeaderMap::new()).unwrap();
         let entry = route.flows.enter(&ClientRequest::new(&info, user), now);
-        let admission = match entry.map_err(|refusal| refusal.code.as_u16())? {
+        let admission = match entry.map_err(|rejected| rejected.refusal.code.as_u16())? {
             Entry::Admitted(admission) => admission,
-            Entry::Waiting(waiting) => return Err(waiting.give_up(now).code.as_u16()),
+            Entry::Waiting(waiting) => return Err(waiting.give_up(now).refusal.code.as_u16()),
         };
         let rule = admission.rule().map(ToString::to_string);
         Ok(rule.unwrap_or_else(|| "none".to_owned()))

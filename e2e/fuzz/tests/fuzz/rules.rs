@@ -110,7 +110,7 @@ fn check(input: &[u8]) -> Result<Verdict, String> {
         let admission = match table.enter(&sent, now) {
             Ok(Entry::Admitted(admission)) => admission,
             Ok(Entry::Waiting(_)) => return Err("queued".to_owned()),
-            Err(refusal) => return Err(format!("rejected: {}", refusal.message)),
+            Err(rejected) => return Err(format!("rejected: {}", rejected.refusal.message)),
         };
         let expected = rules.iter().find(|rule| {
             rule.mode == Mode::Enforce && rule_matches(&rule.matches, &info, &user, agent)

@@ -30,6 +30,8 @@ pub struct Admission {
     would_refuse: Vec<Arc<RuleState>>,
     would_wait: Option<Duration>,
     pub(super) is_exempt: bool,
+    /// The names of the buckets that it draws from, until the audit event takes them.
+    pub(super) buckets: String,
 }
 
 impl Admission {

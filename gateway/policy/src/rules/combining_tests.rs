@@ -65,7 +65,7 @@ fn send(table: &FlowTable, name: &str, method: Method, uri: &str) -> Result<Entr
     };
     let info = test_request(method, uri);
     let entry = table.enter(&ClientRequest::new(&info, &user), clock::now());
-    entry.map_err(|refusal| refusal.rule.unwrap())
+    entry.map_err(|rejected| rejected.refusal.rule.unwrap())
 }
 
 fn list(table: &FlowTable, user: &str) -> Result<Entry, String> {
@@ -161,12 +161,18 @@ async fn a_queued_request_takes_later_permits_only_after_its_wait() {
         let [second, third, fourth] = [(); 3].map(|()| queued(list(&table, "a")));
         let of_b = admitted(list(&table, "b"));
         let timed_out = fourth.turn(clock::now).await.unwrap_err();
-        assert_eq!(timed_out.rule.unwrap(), "each");
+        assert_eq!(timed_out.refusal.rule.unwrap(), "each");
 
         drop(first);
         let of_c = admitted(list(&table, "c"));
         assert_eq!(
-            second.turn(clock::now).await.unwrap_err().rule.unwrap(),
+            second
+                .turn(clock::now)
+                .await
+                .unwrap_err()
+                .refusal
+                .rule
+                .unwrap(),
             "all"
         );
         drop((of_b, of_c));

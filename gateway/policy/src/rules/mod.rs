@@ -27,6 +27,8 @@ mod volume;
 mod waiting;
 
 #[cfg(test)]
+mod bucket_tests;
+#[cfg(test)]
 mod combining_tests;
 #[cfg(test)]
 mod essential_tests;
@@ -44,6 +46,7 @@ mod waiting_tests;
 pub use crate::matching::{MatchSpec, ShapeMatch, SourceMatch, SpecError, is_exempt_health_check};
 pub use admission::Admission;
 pub use live::{LiveState, RuleCounts};
+pub use refuse::Rejected;
 pub use request::ClientRequest;
 pub use request_filter::RequestFilter;
 pub use spec::{

@@ -32,7 +32,7 @@ pub struct RateRule {
     pub lifts_other_bans: bool,
     /// Rejects every matching request with this response. Such a rule has no limits.
     pub refuse: Option<Refuse>,
-    /// Added to those rejections.
+    /// Added to the rejections of its ban or its limits.
     pub message: Option<String>,
     /// The id under which its limits are counted, where several rules count together; they have
     /// equal limits. `None` for its own.

@@ -8,6 +8,7 @@
 //! matches as a list, until its initial events are sent.
 
 mod bans;
+mod bucket_names;
 mod enter;
 pub(super) mod explain;
 mod walk;
@@ -29,6 +30,7 @@ use sluice_ratelimit::{
 
 use super::admission::Admission;
 use super::live::{Counters, LiveState, RuleCounts, RuleState};
+use super::refuse::{BucketLabel, Rejected};
 use super::shares::Shares;
 use super::spec::{
     InFlightSpec, KeyField, Mode, QueueSpec, RateRule, RateSpec, Refuse, VolumeSpec,
@@ -66,7 +68,7 @@ struct Rule {
     continues: bool,
     lifts_other_bans: bool,
     refuse: Option<Refuse>,
-    message: Option<String>,
+    message: Option<Arc<str>>,
     /// Whose numbers its limits are counted under; held, so that they are not swept.
     counts: Arc<RuleState>,
     rate: Option<Limit<RateSpec, Bucket>>,
@@ -85,7 +87,7 @@ struct Volume {
     unit: Unit,
     id: RuleId,
     /// The limit in words.
-    text: String,
+    text: Arc<str>,
 }
 
 impl Volume {
@@ -97,7 +99,7 @@ impl Volume {
             }),
             unit,
             id,
-            text: volume_text(spec, unit),
+            text: volume_text(spec, unit).into(),
         }
     }
 }
@@ -216,6 +218,16 @@ impl Entry {
     #[must_use]
     pub fn is_exempt(&self) -> bool {
         matches!(self, Entry::Admitted(admission) if admission.is_exempt())
+    }
+
+    /// Takes the names of the buckets that it draws from, separated by spaces.
+    pub fn take_buckets(&mut self) -> Option<Arc<str>> {
+        let admission = match self {
+            Entry::Admitted(admission) => admission,
+            Entry::Waiting(waiting) => waiting.admission(),
+        };
+        let names = std::mem::take(&mut admission.buckets);
+        (!names.is_empty()).then(|| names.into())
     }
 }
 
@@ -452,7 +464,7 @@ fn lower(rule: &RateRule, matcher: Matcher, cluster: &Arc<str>, live: &LiveState
         lifts_other_bans: rule.lifts_other_bans,
         mode: rule.mode,
         refuse: rule.refuse,
-        message: rule.message.clone(),
+        message: rule.message.as_deref().map(Arc::from),
         volumes: volumes.collect(),
         rate: rate.map(|rate| Limit::of_rate(rate, wait, &counts, live)),
         wait,
@@ -515,22 +527,33 @@ impl Rule {
         Err(refuse::always(&self.state.id, refuse, message, input.noise))
     }
 
-    #[cold]
-    fn refuse(&self, input: &RuleInput<'_>, rejection: &Rejection) -> Refusal {
-        self.state.count_refusal(rejection.reason);
-        let limit = match rejection.reason {
-            Reason::InFlight => self.concurrency_for(input).map(|limit| &*limit.text),
-            _ => self.rate.as_ref().map(|limit| &*limit.text),
-        };
-        let mut refusal = refuse::by_limit(&self.state.id, limit.unwrap_or_default(), rejection);
-        if rejection.reason == Reason::Rate && self.wait_for(input) < self.wait {
-            refusal.message += ", but the request's timeout is shorter";
+    fn label(&self, limit: &Arc<str>, fields: &[KeyField], input: &RuleInput<'_>) -> BucketLabel {
+        BucketLabel {
+            limit: Arc::clone(limit),
+            name: self.bucket_name(fields, input),
+            advice: self.message.clone(),
         }
-        refusal
+    }
+
+    /// The rejection by its rate or by its concurrency limit.
+    #[cold]
+    fn refuse(&self, input: &RuleInput<'_>, rejection: &Rejection) -> Rejected {
+        let limit = match rejection.reason {
+            Reason::InFlight => self
+                .concurrency_for(input)
+                .map(|it| (&it.text, &it.spec.key)),
+            _ => self.rate.as_ref().map(|it| (&it.text, &it.spec.key)),
+        };
+        let (text, fields) = limit.expect("only a limit that the rule has can reject");
+        let mut label = self.label(text, fields, input);
+        if rejection.reason == Reason::Rate && self.wait_for(input) < self.wait {
+            label.limit = format!("{text}, but the request's timeout is shorter").into();
+        }
+        label.reject(&self.state, rejection)
     }
 
     fn view(&self) -> FlowView {
-        let volumes = self.volumes.iter().map(|it| it.text.clone());
+        let volumes = self.volumes.iter().map(|it| it.text.to_string());
         let rate = self.rate.iter().map(|limit| limit.text.to_string());
         let rates: Vec<_> = rate.chain(volumes).collect();
         let text = |limit: &Concurrency| limit.text.to_string();

@@ -487,7 +487,7 @@ fn refusals_say_who_refused_and_when_to_come_back() {
     assert_eq!(refusal.rule.as_deref(), Some("default/noisy-lists"));
     assert_eq!(refusal.retry_after, Some(1), "100 ms, rounded up");
     let expected = "too many requests: rule default/noisy-lists admits one each 100ms, \
-                    1 in a burst, for each user";
+                    1 in a burst, for each user (bucket default/noisy-lists,user=u)";
     assert_eq!(refusal.message, expected);
     // The hundredth refused is sent to the end of the row, ten seconds off and some chance.
     let refused: Vec<_> = (0..98)

@@ -7,13 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_core::status::Refusal;
 use sluice_ratelimit::{InFlight, Joined, Moment, Permit, QueueSlot, Rejection};
 use tokio::sync::oneshot;
 
 use super::admission::Ticket;
 use super::live::{Counters, LiveState, RuleState, Waiter};
-use super::refuse;
+use super::refuse::{BucketLabel, Rejected};
 use super::spec::QueueSpec;
 
 #[cfg(test)]
@@ -27,8 +26,7 @@ pub(super) struct PermitSource {
     pub(super) count: Arc<InFlight>,
     pub(super) max: u32,
     pub(super) queue: Option<QueueSpec>,
-    /// The limit in words, for a rejection.
-    pub(super) text: Arc<str>,
+    pub(super) label: BucketLabel,
 }
 
 pub(super) enum Acquired {
@@ -43,8 +41,8 @@ impl PermitSource {
         self,
         live: &LiveState,
         at: Moment,
-        take_token: impl FnOnce() -> Result<(), Refusal>,
-    ) -> Result<Acquired, Refusal> {
+        take_token: impl FnOnce() -> Result<(), Rejected>,
+    ) -> Result<Acquired, Rejected> {
         let mut called = None;
         let call = || {
             let (sender, receiver) = oneshot::channel();
@@ -69,13 +67,12 @@ impl PermitSource {
         }))
     }
 
-    pub(super) fn refuse_at(&self, live: &LiveState, at: Moment) -> Refusal {
+    pub(super) fn refuse_at(&self, live: &LiveState, at: Moment) -> Rejected {
         self.refuse(&self.count.reject(self.max, at, live.noise(at)))
     }
 
-    fn refuse(&self, rejection: &Rejection) -> Refusal {
-        self.rule.count_refusal(rejection.reason);
-        refuse::by_limit(&self.rule.id, &self.text, rejection)
+    fn refuse(&self, rejection: &Rejection) -> Rejected {
+        self.label.reject(&self.rule, rejection)
     }
 }
 

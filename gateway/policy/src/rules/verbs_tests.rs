@@ -72,6 +72,7 @@ impl Table {
         let entry = self
             .table
             .enter(&ClientRequest::new(&info.unwrap(), &user), self.now);
+        let entry = entry.map_err(|rejected| rejected.refusal);
         entry.map_err(|it| format!("{} {}", it.code.as_u16(), it.rule.unwrap()))
     }
 

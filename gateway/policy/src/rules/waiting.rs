@@ -6,23 +6,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use sluice_core::runtime::clock;
-use sluice_core::status::{Refusal, Stage};
-use sluice_ratelimit::{Permit, Reason};
+use sluice_ratelimit::Permit;
 
 use super::Entry;
 use super::admission::{Admission, Ticket};
 use super::live::{LiveState, RuleState, Waiter};
+use super::refuse::{BucketLabel, Rejected};
 use super::token::Token;
 use super::turn::{Acquired, PermitSource, Turn};
-
-/// Rejects a request whose token is due in time, but which cannot wait for it here.
-pub(super) fn cannot_wait(rule: &RuleState) -> Refusal {
-    rule.count_refusal(Reason::Rate);
-    let message = format!("too many requests: cannot wait for rule {}", rule.id);
-    let mut refusal = Refusal::too_many_requests(Stage::Limit, message, Some(1));
-    refusal.rule = Some(rule.id.to_string());
-    refusal
-}
 
 /// A ticket that a request takes after its wait.
 #[derive(Debug)]
@@ -50,7 +41,7 @@ impl Pending {
     }
 
     /// Takes the remaining permits, up to the next queue.
-    pub(super) fn advance(mut self, now: Instant) -> Result<Entry, Refusal> {
+    pub(super) fn advance(mut self, now: Instant) -> Result<Entry, Rejected> {
         while let Some(claim) = self.later.next() {
             let acquired = match claim.source {
                 Some(source) => source.acquire(&self.live, self.live.moment(now), || Ok(())),
@@ -79,7 +70,11 @@ impl Pending {
 
 #[derive(Debug)]
 pub(super) enum Wait {
-    Token { due: Instant, waiter: Waiter },
+    Token {
+        due: Instant,
+        waiter: Waiter,
+        label: BucketLabel,
+    },
     Permit(Turn),
 }
 
@@ -88,14 +83,19 @@ pub(super) enum Wait {
 pub struct Waiting(Box<(Wait, Pending)>);
 
 impl Waiting {
+    pub(super) fn admission(&mut self) -> &mut Admission {
+        let (_, pending) = &mut *self.0;
+        &mut pending.admission
+    }
+
     /// Waits for its tokens, and then in each queue for as long as its rule allows.
     ///
     /// # Errors
-    /// The [`Refusal`] of the limit that had no permit in time. `now` gives the time of a timeout.
+    /// The rejection by the limit that had no permit in time. `now` gives the time of a timeout.
     ///
     /// # Cancellation
     /// Dropping the future leaves the queue, and passes on a permit that has arrived.
-    pub async fn turn(mut self, now: impl FnOnce() -> Instant) -> Result<Admission, Refusal> {
+    pub async fn turn(mut self, now: impl FnOnce() -> Instant) -> Result<Admission, Rejected> {
         loop {
             match &mut *self.0 {
                 (Wait::Token { due, .. }, _) => tokio::time::sleep_until((*due).into()).await,
@@ -123,8 +123,8 @@ impl Waiting {
     /// Goes on after the current wait, which the caller knows to be over.
     ///
     /// # Errors
-    /// The [`Refusal`] of a limit whose permit it needs next.
-    pub fn resume(self, now: Instant) -> Result<Entry, Refusal> {
+    /// The rejection by a limit whose permit it needs next.
+    pub fn resume(self, now: Instant) -> Result<Entry, Rejected> {
         let (wait, pending) = *self.0;
         drop(wait);
         pending.advance(now)
@@ -132,13 +132,13 @@ impl Waiting {
 
     /// Does not wait any longer.
     #[must_use]
-    pub fn give_up(self, now: Instant) -> Refusal {
+    pub fn give_up(self, now: Instant) -> Rejected {
         let (wait, mut pending) = *self.0;
         pending.refund();
         let live = &pending.live;
         match wait {
             Wait::Permit(turn) => turn.source.refuse_at(live, live.moment(now)),
-            Wait::Token { waiter, .. } => cannot_wait(&waiter.rule),
+            Wait::Token { waiter, label, .. } => label.cannot_wait(&waiter.rule),
         }
     }
 }

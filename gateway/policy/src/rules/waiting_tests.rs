@@ -60,7 +60,7 @@ fn table(rules: &[RateRule]) -> FlowTable {
 fn get(table: &FlowTable, path: &str) -> Result<Entry, Refusal> {
     let info = test_request(Method::GET, path);
     let user = UserInfo::default();
-    table.enter(&ClientRequest::new(&info, &user), clock::now())
+    Ok(table.enter(&ClientRequest::new(&info, &user), clock::now())?)
 }
 
 fn admitted(table: &FlowTable, path: &str) -> Admission {
@@ -123,7 +123,7 @@ async fn explain_predicts_the_delay_and_the_rejection_beyond_it() {
     });
     assert_eq!(predict(), (RuleOutcome::Reject, None));
     let refusal = get(&table, PODS).unwrap_err();
-    assert!(refusal.message.ends_with("with a wait of up to 1s"));
+    assert!(refusal.message.contains("with a wait of up to 1s (bucket"));
     admitted(&table, "/apis/coordination.k8s.io/v1/namespaces/a/leases/b");
 }
 
@@ -141,7 +141,7 @@ async fn a_delayed_request_takes_its_permits_only_afterwards() {
             admitted(&table, &other);
             let _running = waiting.turn(clock::now).await.unwrap();
             let full = delayed(&table, &pods, SECOND).turn(clock::now).await;
-            assert_eq!(full.unwrap_err().rule.unwrap(), "one");
+            assert_eq!(full.unwrap_err().refusal.rule.unwrap(), "one");
         }
     }
 }
@@ -173,7 +173,7 @@ async fn a_ban_returns_the_token_but_leaving_does_not() {
     admitted(&table, PODS);
     assert_eq!(get(&table, "/api/v1/secrets").unwrap_err().code, 403);
     drop(delayed(&table, PODS, SECOND / 2));
-    let refusal = delayed(&table, PODS, SECOND).give_up(clock::now());
+    let refusal = delayed(&table, PODS, SECOND).give_up(clock::now()).refusal;
     assert_eq!((refusal.code.as_u16(), refusal.retry_after), (429, Some(1)));
     assert!(get(&table, PODS).is_err());
     let counts = table.flows().remove(0).counts;
@@ -223,11 +223,7 @@ async fn a_token_that_is_due_after_the_timeout_is_not_taken() {
     for _ in 0..10 {
         let refusal = get(&table, &within("499ms")).unwrap_err();
         assert_eq!(refusal.rule.as_deref(), Some("slow"));
-        assert!(
-            refusal
-                .message
-                .ends_with("the request's timeout is shorter")
-        );
+        assert!(refusal.message.contains("the request's timeout is shorter"));
     }
     let explained = table.explain(&info, &user, None, None, clock::now());
     assert_eq!(explained.rules[1].outcome, RuleOutcome::Reject);
@@ -235,7 +231,7 @@ async fn a_token_that_is_due_after_the_timeout_is_not_taken() {
     // Zero means no timeout, and a long one does not extend the rule's wait.
     delayed(&table, &within("0s"), SECOND);
     let refusal = get(&table, &within("1m")).unwrap_err();
-    assert!(refusal.message.ends_with("with a wait of up to 1s"));
+    assert!(refusal.message.contains("with a wait of up to 1s (bucket"));
 }
 
 #[tokio::test(start_paused = true)]

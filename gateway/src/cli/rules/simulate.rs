@@ -9,12 +9,12 @@ use serde::Serialize;
 use serde_json::json;
 use sluice_config::Diagnostics;
 use sluice_core::runtime::clock;
-use sluice_core::status::Refusal;
 use sluice_core::text::{plural, printable, timestamp};
 use sluice_observe::audit_log::{LogSummary, Request};
 use sluice_observe::profile::Phase;
 use sluice_policy::rules::{
-    Admission, ClientRequest, Entry, FlowTable, LiveState, Mode, RateRule, SpecError, Waiting,
+    Admission, ClientRequest, Entry, FlowTable, LiveState, Mode, RateRule, Rejected, SpecError,
+    Waiting,
 };
 
 use crate::cli::audit_files::{self, AuditError, describe, warn};
@@ -230,7 +230,7 @@ impl Simulation {
         }
     }
 
-    fn record(&mut self, request: &Request, entry: Result<Entry, Refusal>, now: Instant) {
+    fn record(&mut self, request: &Request, entry: Result<Entry, Rejected>, now: Instant) {
         self.count += 1;
         match entry {
             Ok(Entry::Admitted(admission)) => self.hold(request, admission, now),
@@ -246,7 +246,7 @@ impl Simulation {
                 let request = request.clone();
                 self.delayed.insert(key, Delayed { request, waiting });
             }
-            Err(refusal) => {
+            Err(Rejected { refusal, .. }) => {
                 let item = self.client(request);
                 let rule = refusal.rule.unwrap_or_default();
                 item.rejected += 1;

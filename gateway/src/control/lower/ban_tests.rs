@@ -61,8 +61,8 @@ fn rejecting(table: &FlowTable, request: &str) -> Option<String> {
     let now = clock::now();
     let mut explained = table.explain(&info, &user, None, None, now).rules;
     explained.retain(|rule| rule.is_enforced && rule.outcome == RuleOutcome::Reject);
-    let refusal = table.enter(&ClientRequest::new(&info, &user), now).err();
-    let rule = refusal.map(|refusal| refusal.rule.unwrap());
+    let rejected = table.enter(&ClientRequest::new(&info, &user), now).err();
+    let rule = rejected.map(|rejected| rejected.refusal.rule.unwrap());
     assert_eq!(explained.first().map(|first| &first.rule), rule.as_ref());
     rule
 }

@@ -48,6 +48,7 @@ fn get(
         Ok(Entry::Waiting(waiting)) => Err(waiting.give_up(now)),
         Err(refusal) => Err(refusal),
     };
+    let admitted = admitted.map_err(|rejected| rejected.refusal);
     admitted.map_err(|refusal| (refusal.code.as_u16(), refusal.retry_after))
 }
 

@@ -59,7 +59,7 @@ impl Tripped {
             user_agent: Some(agent),
             ..ClientRequest::new(&info, user)
         };
-        self.table.enter(&sent, self.now).err()
+        self.table.enter(&sent, self.now).err().map(Refusal::from)
     }
 
     fn passes(&self, user: &UserInfo, request: &str) -> bool {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sluice_core::request::Verb;
-use sluice_core::status::Refusal;
 use sluice_ratelimit::{Debt, Decision, Permit, Reason, Rejection, decide};
 
 use super::walk::Walk;
@@ -16,19 +15,20 @@ use super::{Concurrency, Entry, FlowTable, Rule, RuleInput, Volume, key};
 use crate::breakers::Who;
 use crate::matching::{Verbs, is_streaming_list};
 use crate::rules::admission::{Admission, Ticket};
+use crate::rules::refuse::{BucketLabel, Rejected};
 use crate::rules::spec::Mode;
 use crate::rules::token::Token;
 use crate::rules::turn::{Acquired, PermitSource, Turn};
 use crate::rules::volume::{Charge, Charges, Unit};
-use crate::rules::waiting::{Claim, Pending, Wait, cannot_wait};
-use crate::rules::{ClientRequest, is_exempt_health_check, refuse};
+use crate::rules::waiting::{Claim, Pending, Wait};
+use crate::rules::{ClientRequest, is_exempt_health_check};
 
 impl FlowTable {
     /// Admits or queues a request. The admission is held until its response has ended.
     ///
     /// # Errors
-    /// The [`Refusal`] of the first breaker or rule that rejects it.
-    pub fn enter(&self, request: &ClientRequest<'_>, now: Instant) -> Result<Entry, Refusal> {
+    /// The rejection by the first breaker or rule that rejects it.
+    pub fn enter(&self, request: &ClientRequest<'_>, now: Instant) -> Result<Entry, Rejected> {
         let input = RuleInput::new(request, &self.live, now);
         let rules = || Walk::new(self, &input.subject, request.is_unverified);
         let mut entering = Entering {
@@ -75,10 +75,10 @@ struct Entering<'a> {
 }
 
 /// The time until the token of a rule is due.
-#[derive(Clone, Copy)]
 struct TokenDelay<'a> {
     delay: Duration,
     rule: &'a Rule,
+    label: BucketLabel,
 }
 
 /// A rule with a `share`, and the verbs under which it has counted the request.
@@ -92,7 +92,7 @@ impl<'a> Entering<'a> {
         &mut self,
         request: &ClientRequest<'_>,
         input: &'a RuleInput<'a>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejected> {
         let table = self.table;
         let now = self.now;
         let breakers = table.live.breakers();
@@ -130,7 +130,7 @@ impl<'a> Entering<'a> {
     }
 
     /// Starts the request's wait, or else takes the permits that were put off for one.
-    fn finish(self, input: &RuleInput<'_>) -> Result<Entry, Refusal> {
+    fn finish(self, input: &RuleInput<'_>) -> Result<Entry, Rejected> {
         let mut pending = Pending {
             live: Arc::clone(&self.table.live),
             admission: self.admission,
@@ -140,17 +140,17 @@ impl<'a> Entering<'a> {
         if let Some(turn) = self.turn {
             return Ok(pending.wait_for(Wait::Permit(turn)));
         }
-        let Some(TokenDelay { delay, rule }) = self.delay else {
+        let Some(TokenDelay { delay, rule, label }) = self.delay else {
             return pending.advance(self.now);
         };
         let Some(waiter) = input.counters.start_wait(&rule.state) else {
             pending.refund();
-            return Err(cannot_wait(&rule.state));
+            return Err(label.cannot_wait(&rule.state));
         };
         // Others reserve behind it, so a later refund would make two requests due together.
         pending.tokens.clear();
         let due = self.now + delay;
-        Ok(pending.wait_for(Wait::Token { due, waiter }))
+        Ok(pending.wait_for(Wait::Token { due, waiter, label }))
     }
 
     /// Returns false, here and below, if the rule only observes and would have rejected the request.
@@ -159,9 +159,10 @@ impl<'a> Entering<'a> {
         rule: &'a Rule,
         input: &RuleInput<'_>,
         mut verbs: Verbs,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, Rejected> {
         if rule.refuse.is_some() {
-            return rule.check_ban(input).map(|()| false);
+            rule.check_ban(input)?;
+            return Ok(false);
         }
         let mut is_counted = false;
         for earlier in &self.shares {
@@ -178,12 +179,19 @@ impl<'a> Entering<'a> {
             self.admission.add(ticket);
             return Ok(true);
         }
-        Ok((is_counted || self.reserve_volumes(rule, &input)?)
-            && self.take_permits(rule, &input, verbs)?)
+        let has_passed = (is_counted || self.reserve_volumes(rule, &input)?)
+            && self.take_permits(rule, &input, verbs)?;
+        if has_passed {
+            rule.list_buckets(&mut self.admission.buckets, &input);
+            if verbs.contains(Verb::List) && verbs.contains(Verb::Watch) {
+                rule.list_buckets(&mut self.admission.buckets, &input.as_watch());
+            }
+        }
+        Ok(has_passed)
     }
 
     /// Reserves the request's estimate under the rule's limits in cost and bytes.
-    fn reserve_volumes(&mut self, rule: &Rule, input: &RuleInput<'_>) -> Result<bool, Refusal> {
+    fn reserve_volumes(&mut self, rule: &Rule, input: &RuleInput<'_>) -> Result<bool, Rejected> {
         let table = self.table;
         let now = self.now;
         let info = input.subject.info;
@@ -200,11 +208,11 @@ impl<'a> Entering<'a> {
                 if rule.mode != Mode::Enforce {
                     return Ok(false);
                 }
-                rule.state.count_refusal(rejection.reason);
                 // Up to twice as long, so that the clients of one bucket do not return together.
                 let jitter = (input.noise % 100) as f64 / 100.0;
                 rejection.retry_after += rejection.retry_after.mul_f64(jitter);
-                return Err(refuse::by_limit(&rule.state.id, text, &rejection));
+                let label = rule.label(text, &spec.key, input);
+                return Err(label.reject(&rule.state, &rejection));
             }
             let charges = match unit {
                 Unit::Cost | Unit::Bytes => &mut self.admission.charges,
@@ -230,7 +238,7 @@ impl<'a> Entering<'a> {
         rule: &'a Rule,
         input: &RuleInput<'_>,
         verbs: Verbs,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, Rejected> {
         let has_watch = verbs.contains(Verb::List) && verbs.contains(Verb::Watch);
         if self.can_delay && rule.mode == Mode::Enforce {
             if has_watch {
@@ -277,14 +285,18 @@ impl<'a> Entering<'a> {
     }
 
     /// Takes the rule's token now, and its permit after the wait.
-    fn put_off(&mut self, rule: &'a Rule, input: &RuleInput<'_>) -> Result<(), Refusal> {
+    fn put_off(&mut self, rule: &'a Rule, input: &RuleInput<'_>) -> Result<(), Rejected> {
         self.later.push(rule.claim(input, false));
         self.take_token(rule, input)
             .map_err(|rejection| rule.refuse(input, &rejection))
     }
 
     /// A permit; `None` if the rule only observes and would have rejected the request.
-    fn permit(&mut self, rule: &'a Rule, input: &RuleInput<'_>) -> Result<Option<Permit>, Refusal> {
+    fn permit(
+        &mut self,
+        rule: &'a Rule,
+        input: &RuleInput<'_>,
+    ) -> Result<Option<Permit>, Rejected> {
         let limit = rule.concurrency_for(input);
         let count = limit.map(|limit| (limit.count(input), limit.spec.max));
         let in_flight = count.as_ref().map(|(count, max)| (count, *max));
@@ -306,8 +318,13 @@ impl<'a> Entering<'a> {
         if !delay.is_zero() {
             if rule.mode != Mode::Enforce {
                 self.admission.observe_wait(&rule.state, delay);
-            } else if self.delay.is_none_or(|longest| longest.delay < delay) {
-                self.delay = Some(TokenDelay { delay, rule });
+            } else if self
+                .delay
+                .as_ref()
+                .is_none_or(|longest| longest.delay < delay)
+            {
+                let label = rule.label(&rate.text, &rate.spec.key, input);
+                self.delay = Some(TokenDelay { delay, rule, label });
             }
         }
         // An observing rule counts as it would if it were enforced, when no later rule would apply.
@@ -329,7 +346,7 @@ impl Rule {
             count: limit.count(input),
             max: limit.spec.max,
             queue: limit.spec.queue.filter(|_| !input.is_long_running),
-            text: Arc::clone(&limit.text),
+            label: self.label(&limit.text, &limit.spec.key, input),
         }
     }
 

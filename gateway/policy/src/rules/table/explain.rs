@@ -192,7 +192,7 @@ impl Volume {
         let debt = debt.map(|debt| debt.owed(input.at)).unwrap_or_default();
         let owed = debt.as_micros() * u128::from(self.spec.per_second.get()) / 1_000_000;
         VolumeState {
-            limit: self.text.clone(),
+            limit: self.text.to_string(),
             owed: u64::try_from(owed).unwrap_or(u64::MAX),
             burst: self.spec.burst,
         }

@@ -57,8 +57,9 @@ impl Gateway {
             name: name.to_owned(),
             ..UserInfo::default()
         };
-        self.table
-            .enter(&ClientRequest::new(&info, &user), self.now)
+        Ok(self
+            .table
+            .enter(&ClientRequest::new(&info, &user), self.now)?)
     }
 
     fn admitted(&self, name: &str, uri: &str) -> Admission {
@@ -74,7 +75,7 @@ impl Gateway {
             panic!("{name} does not have to wait");
         };
         let now = self.now;
-        tokio::spawn(waiting.turn(move || now))
+        tokio::spawn(async move { Ok(waiting.turn(move || now).await?) })
     }
 
     fn counts(&self) -> RuleCounts {
