@@ -1,5 +1,4 @@
-//! One cluster's compiled rules. A table is immutable, is replaced as a whole, and matches requests
-//! without allocating.
+//! One cluster's compiled rules. A table is immutable, and is replaced as a whole.
 //!
 //! Long-running requests (watches, logs, tunnels) take from the rate of the rule they match when
 //! they start, but never hold one of its in-flight permits: a handful of informers would keep
@@ -7,10 +6,10 @@
 //! own. A streaming list is the exception: it also holds an in-flight permit of the rule that it
 //! matches as a list, until its initial events are sent.
 
-mod bans;
 mod bucket_names;
 mod enter;
 pub(super) mod explain;
+mod index;
 mod walk;
 
 use std::collections::{BTreeSet, HashSet};
@@ -41,7 +40,7 @@ use super::waiting::Waiting;
 use super::{ClientRequest, global, is_exempt_health_check, refuse};
 use crate::breakers::Who;
 use crate::matching::{Matcher, SpecError, Subject, Verbs};
-use bans::BanIndex;
+use index::RuleIndex;
 use walk::Walk;
 
 /// The most requests that wait for one bucket, as in the longest queue. It is below the bound for
@@ -54,9 +53,13 @@ pub struct FlowTable {
     cluster: Arc<str>,
     live: Arc<LiveState>,
     rules: Box<[Rule]>,
-    bans: BanIndex,
+    index: RuleIndex,
+    /// Only the rules with `refuse`.
+    bans: RuleIndex,
     /// Whether any rule can delay a request.
     can_delay: bool,
+    /// Whether any enforced rule has `refuse`.
+    can_ban: bool,
 }
 
 #[derive(Debug)]
@@ -301,7 +304,8 @@ impl FlowTable {
         let cluster: Arc<str> = cluster.into();
         let mut seen = HashSet::new();
         let mut rules = Vec::new();
-        let mut bans = BanIndex::default();
+        let mut index = RuleIndex::default();
+        let mut bans = RuleIndex::default();
         for rule in all {
             let matcher = Matcher::compile(&rule.id, &rule.matches)?;
             if !seen.insert(&rule.id) {
@@ -313,6 +317,7 @@ impl FlowTable {
             }
             let is_here = rule.cluster.as_deref().is_none_or(|it| it == &*cluster);
             if is_here && rule.mode != Mode::Off {
+                index.add(rules.len(), &rule.matches);
                 if rule.refuse.is_some() {
                     bans.add(rules.len(), &rule.matches);
                 }
@@ -321,9 +326,11 @@ impl FlowTable {
         }
         Ok(FlowTable {
             cluster,
+            index,
             bans,
             live: Arc::clone(live),
             can_delay: rules.iter().any(Rule::can_delay),
+            can_ban: rules.iter().any(Rule::is_enforced_ban),
             rules: rules.into(),
         })
     }
@@ -359,6 +366,10 @@ impl FlowTable {
         is_impersonating: bool,
         now: Instant,
     ) -> bool {
+        // The index cannot help with an unknown caller, but most tables have nothing to find.
+        if !self.can_ban && !self.has_breakers() {
+            return false;
+        }
         let nobody = UserInfo::default();
         let mut subject = Subject::new(info, &nobody, user_agent);
         subject.source = source;
@@ -368,7 +379,7 @@ impl FlowTable {
             .iter()
             .filter(|rule| rule.matcher.matches_some_caller(&subject))
         {
-            if rule.mode == Mode::Enforce && rule.refuse.is_some() {
+            if rule.is_enforced_ban() {
                 return true;
             }
             rules.push(&*rule.state.id);
@@ -496,6 +507,10 @@ impl Rule {
         self.volumes.iter().filter(move |volume| {
             volume.unit != Unit::StoredBytes || (cost::may_store(info) && !is_essential)
         })
+    }
+
+    fn is_enforced_ban(&self) -> bool {
+        self.mode == Mode::Enforce && self.refuse.is_some()
     }
 
     fn can_delay(&self) -> bool {

@@ -6,6 +6,7 @@
 
 use sluice_core::request::Verb;
 
+use super::index::Candidates;
 use super::{FlowTable, Rule};
 use crate::matching::{Subject, Verbs};
 use crate::rules::spec::Mode;
@@ -13,7 +14,10 @@ use crate::rules::spec::Mode;
 /// Yields each rule that applies, with the verbs under which it does.
 pub(super) struct Walk<'a> {
     table: &'a FlowTable,
-    rules: std::slice::Iter<'a, Rule>,
+    rules: &'a [Rule],
+    candidates: Candidates<'a>,
+    /// The position after the last rule that matched.
+    next: usize,
     subject: &'a Subject<'a>,
     is_unverified: bool,
     /// The object of the last rule that matched.
@@ -30,7 +34,9 @@ impl<'a> Walk<'a> {
     pub(super) fn new(table: &'a FlowTable, subject: &'a Subject<'a>, is_unverified: bool) -> Self {
         Walk {
             table,
-            rules: table.rules_for(subject.info).iter(),
+            rules: table.rules_for(subject.info),
+            candidates: table.index.candidates(subject),
+            next: 0,
             subject,
             is_unverified,
             object: 0,
@@ -42,7 +48,7 @@ impl<'a> Walk<'a> {
 
     /// Whether it is certain that no further rule applies.
     pub(super) fn is_over(&self) -> bool {
-        self.rules.as_slice().is_empty()
+        self.next >= self.rules.len()
     }
 
     /// Whether each verb has met an enforced rule that does not continue.
@@ -51,7 +57,7 @@ impl<'a> Walk<'a> {
     }
 
     fn end(&mut self) {
-        self.rules = [].iter();
+        self.rules = &[];
     }
 
     /// Those of the `open` verbs under which a rule applies that has `matched`.
@@ -100,13 +106,12 @@ impl<'a> Walk<'a> {
         if open == Verbs::NONE {
             return false;
         }
-        let FlowTable { rules, bans, .. } = self.table;
-        let next = rules.len() - self.rules.len();
+        let rules = self.rules;
         let is_lifted = |ban: &Rule| ban.object == self.object && self.for_own_bans == Verbs::NONE;
-        let is_passed = |&at: &usize| at < next || rules.get(at).is_some_and(is_lifted);
-        bans.candidates(self.subject)
-            .flat_map(|positions| positions.iter().skip(positions.partition_point(is_passed)))
-            .filter_map(|&at| rules.get(at))
+        let is_passed = |&at: &usize| at < self.next || rules.get(at).is_some_and(is_lifted);
+        let mut bans = self.table.bans.candidates(self.subject);
+        bans.pass(is_passed);
+        bans.filter_map(|at| rules.get(at))
             .any(|ban| ban.matcher.matches(self.subject, open).is_some())
     }
 }
@@ -119,8 +124,13 @@ impl<'a> Iterator for Walk<'a> {
             let subject = self.subject;
             let for_bans = self.for_own_bans.or(self.for_other_bans);
             let open = self.for_limits.or(for_bans);
-            let matching = |rule: &'a Rule| Some((rule, rule.matcher.matches(subject, open)?));
-            let (rule, matched) = self.rules.find_map(matching)?;
+            let at = self.candidates.next()?;
+            // Once the walk has ended, there are no rules.
+            let rule = self.rules.get(at)?;
+            let Some(matched) = rule.matcher.matches(subject, open) else {
+                continue;
+            };
+            self.next = at + 1;
             // The request may act as another user than the one that is known, so it gets no
             // exemption by user or group.
             if self.is_unverified && rule.is_exempt() && rule.matcher.selects_callers() {
