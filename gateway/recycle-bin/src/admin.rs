@@ -1,7 +1,7 @@
 //! What the admin API shows: the batches, and the objects, names and volumes of one. It also purges
 //! batches.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 
 use crate::disk::format::{Entry, Header, Lines, Origin, append};
 use crate::disk::search::{Pattern, fingerprints};
-use crate::disk::{Batch, Name, Part};
+use crate::disk::{Batch, Catalog, Id, Name, Part};
 use crate::error::SaveError;
 use crate::recent::Key;
 use crate::volumes::{BatchVolume, of_batch};
@@ -61,6 +61,8 @@ impl Item {
 /// Selects batches. An empty text matches everything.
 #[derive(Clone, Debug, Default)]
 pub struct Filter {
+    /// It is one of these batches, unless there are none.
+    pub ids: BTreeSet<String>,
     /// Of one of its objects: the kind or the resource, in any case.
     pub kind: String,
     /// Of the same object. A namespace counts as being in itself.
@@ -76,6 +78,24 @@ pub struct Filter {
 }
 
 impl Filter {
+    /// Looks the batches up by their IDs or their time, so that a restore need not scan them all.
+    fn select<'a>(&self, catalog: &'a Catalog) -> Vec<(Id, &'a Batch)> {
+        let is_admitted = |(_, batch): &(Id, &Batch)| self.admits(batch);
+        if !self.ids.is_empty() {
+            let named = self.ids.iter().filter_map(|id| catalog.batch(id));
+            return named.filter(is_admitted).collect();
+        }
+        let micros = |second: i64| u64::try_from(second).unwrap_or(0) * 1_000_000;
+        let since = self.since.map_or(0, |time| micros(time.as_second()));
+        let until = self
+            .until
+            .map_or(u64::MAX, |time| micros(time.as_second() + 1));
+        catalog
+            .batches_around(since, until)
+            .filter(is_admitted)
+            .collect()
+    }
+
     fn admits(&self, batch: &Batch) -> bool {
         let origin = &batch.header.origin;
         let first = batch.header.unix_micros;
@@ -156,12 +176,10 @@ pub async fn search(bins: &Bins, filter: &Filter) -> io::Result<Vec<Item>> {
     for (cluster, bin) in bins() {
         refresh(&bin).await?;
         let mut found = Vec::new();
-        for (id, batch) in bin.store.index.lock().catalog.batches() {
-            if filter.admits(batch) {
-                let parts = pattern.map(|_| batch.parts(id)).unwrap_or_default();
-                let item = item(id.to_string(), &cluster, batch);
-                found.push(((batch.header.unix_micros, item), parts));
-            }
+        for (id, batch) in filter.select(&bin.store.index.lock().catalog) {
+            let parts = pattern.map(|_| batch.parts(id)).unwrap_or_default();
+            let item = item(id.to_string(), &cluster, batch);
+            found.push(((batch.header.unix_micros, item), parts));
         }
         if let Some(pattern) = pattern {
             let matching = move || {

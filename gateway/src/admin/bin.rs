@@ -16,7 +16,9 @@ use sluice_recycle_bin::{Bins, admin};
 
 use super::AdminHandles;
 use super::access::Caller;
-use super::answer::{bad_request, done, duration, internal_error, items, read, refusal, refuse};
+use super::answer::{
+    bad_request, done, duration, internal_error, items, json, read, refusal, refuse,
+};
 use super::handles::AuditSink;
 
 #[derive(Clone)]
@@ -38,6 +40,7 @@ pub(crate) fn routes(bins: Bins, audit: Arc<dyn AuditSink>) -> Router<AdminHandl
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct ListQuery {
+    ids: String,
     namespace: String,
     kind: String,
     name: String,
@@ -52,7 +55,9 @@ fn filter(uri: &Uri, caller: &Caller) -> Result<admin::Filter, Refusal> {
         let message = "the read-only role cannot search the recycle bin by namespace or name";
         return Err(refuse(StatusCode::FORBIDDEN, "Forbidden", message));
     }
+    let ids = query.ids.split_terminator(',');
     Ok(admin::Filter {
+        ids: ids.map(str::to_owned).collect(),
         since: time("since", &query.since)?,
         until: time("until", &query.until)?,
         namespace: query.namespace,
@@ -93,7 +98,8 @@ async fn list(
             if !caller.is_operator {
                 batches.iter_mut().for_each(admin::Item::hide_names);
             }
-            items(&batches)
+            let is_enabled = !(handles.bins)().is_empty();
+            json(&serde_json::json!({"enabled": is_enabled, "items": batches}))
         }
         Err(error) => refusal(unreadable(&error), &headers),
     }
@@ -107,7 +113,7 @@ async fn objects(
 ) -> Response {
     let lines = match admin::objects(&handles.bins, &id).await {
         Ok(Some(lines)) => lines,
-        Ok(None) => return refusal(no_batch(&id), &headers),
+        Ok(None) => return refusal(no_batch(&handles.bins, &id), &headers),
         Err(error) => return refusal(unreadable(&error), &headers),
     };
     let change = caller.change("bin", &format!("batch/{id}"), "read the objects");
@@ -122,7 +128,7 @@ async fn names(
 ) -> Response {
     match admin::names(&handles.bins, &id).await {
         Ok(Some(lines)) => json_lines(Body::from_stream(lines)),
-        Ok(None) => refusal(no_batch(&id), &headers),
+        Ok(None) => refusal(no_batch(&handles.bins, &id), &headers),
         Err(error) => refusal(unreadable(&error), &headers),
     }
 }
@@ -134,7 +140,7 @@ async fn volumes(
 ) -> Response {
     let error = match admin::volumes(&handles.bins, &id).await {
         Ok(Some(volumes)) => return items(&volumes),
-        Ok(None) => no_batch(&id),
+        Ok(None) => no_batch(&handles.bins, &id),
         Err(admin::VolumesError::Disk(error)) => unreadable(&error),
         Err(error @ admin::VolumesError::Cluster(_)) => {
             Refusal::unavailable(Stage::Admin, error.to_string())
@@ -170,7 +176,7 @@ async fn purge(
         Err(error) => return refusal(error, &headers),
     };
     let outcome = match admin::purge(&handles.bins, &id).await {
-        Ok(false) => return refusal(no_batch(&id), &headers),
+        Ok(false) => return refusal(no_batch(&handles.bins, &id), &headers),
         Ok(true) => Ok(()),
         Err(error) => Err(format!("batch {id:?} is not completely removed: {error}")),
     };
@@ -185,10 +191,16 @@ async fn purge(
     response
 }
 
-fn no_batch(id: &str) -> Refusal {
-    let message = format!(
-        "the recycle bin has no batch {id:?}; it may have expired, or be on another replica"
-    );
+fn no_batch(bins: &Bins, id: &str) -> Refusal {
+    let message = if bins().is_empty() {
+        format!(
+            "the recycle bin is off, so it has no batch {id:?}; `sluice enforce bin` turns it on"
+        )
+    } else {
+        format!(
+            "the recycle bin has no batch {id:?}; it may have expired, or be on another replica"
+        )
+    };
     refuse(StatusCode::NOT_FOUND, "NotFound", message)
 }
 

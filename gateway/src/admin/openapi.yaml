@@ -250,6 +250,7 @@ paths:
       summary: The batches in the recycle bins, newest first
       description: One object of a batch must match all of kind, namespace and name. The last two need the operator role.
       parameters:
+      - { name: ids, in: query, schema: { type: string }, description: "Only these batches, separated by commas." }
       - { name: kind, in: query, schema: { type: string }, description: "A kind or resource, in any case." }
       - { name: namespace, in: query, schema: { type: string } }
       - { name: name, in: query, schema: { type: string } }
@@ -568,6 +569,7 @@ components:
       type: object
       required: [items]
       properties:
+        enabled: { type: boolean, description: Whether any cluster has a recycle bin that is on. }
         items: { type: array, items: { $ref: "#/components/schemas/BinBatch" } }
     BinBatch:
       type: object

@@ -1,6 +1,5 @@
 //! Reads batches from the admin API.
 
-use std::collections::HashSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -11,10 +10,11 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use sluice_core::json;
-use sluice_kube::fields::{items, text};
 use sluice_kube::{Path, Resource, is_metrics_group};
 
 use super::BinError;
+use super::list::List;
+use crate::audit_files::warn;
 use crate::fleet::Fleet;
 
 pub(super) const BIN: &str = "/admin/v1/bin";
@@ -192,14 +192,10 @@ pub(super) async fn read(fleet: &Fleet, ids: &[String]) -> Result<Vec<Entry>, Bi
 
 /// How many entries the batches have now.
 pub(super) async fn size(fleet: &Fleet, ids: &[String]) -> Result<u64, BinError> {
-    let list = fleet.get(BIN).await?;
-    let ids: HashSet<&str> = ids.iter().map(String::as_str).collect();
-    let is_named = |batch: &&Value| ids.contains(text(batch, "/id"));
-    let batches = items(&list, "/items").iter();
-    let counts = batches
-        .filter(is_named)
-        .flat_map(|it| [it.get("objects"), it.get("notSaved")]);
-    Ok(counts.flatten().filter_map(Value::as_u64).sum())
+    let list = List::of_ids(fleet, ids).await?;
+    list.missing.iter().for_each(|replica| warn(replica));
+    let batches = list.items.iter();
+    Ok(batches.map(|batch| batch.objects + batch.not_saved).sum())
 }
 
 #[derive(Default)]

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::Value;
 use sluice_admin_api::replicas::missing;
@@ -11,6 +12,9 @@ use super::BinError;
 use super::batch::BIN;
 use crate::admin_client::with_query;
 use crate::fleet::Fleet;
+
+/// Keeps a URI within the 16 KiB that HTTP/2 allows for a request's headers.
+const IDS_PER_REQUEST: usize = 200;
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct Filter {
@@ -60,7 +64,42 @@ impl Filter {
         if let Some((flag, _)) = self.values().iter().find(|(_, value)| value.is_empty()) {
             return Err(BinError::EmptyFilter(flag));
         }
-        List::read(fleet, &self.path()).await?.into_selection()
+        let path = self.path();
+        match List::read(fleet, &path).await?.into_selection() {
+            Err(BinError::NoBatch) if BinState::read(fleet, &path).await == BinState::Off => {
+                Err(BinError::Off)
+            }
+            selection => selection,
+        }
+    }
+}
+
+/// Whether the recycle bin is on at any replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BinState {
+    On,
+    Off,
+    /// A replica has not responded, or is of a release that does not say.
+    Unknown,
+}
+
+impl BinState {
+    /// Asks each replica for the list at `path`, which should be one that is known to be empty.
+    pub(super) async fn read(fleet: &Fleet, path: &str) -> Self {
+        let replicas = fleet.replicas().await;
+        let lists = join_all(replicas.iter().map(|replica| replica.get(path))).await;
+        let is_enabled = |list: Result<Value, _>| list.ok()?.get("enabled")?.as_bool();
+        BinState::of(&Vec::from_iter(lists.into_iter().map(is_enabled)))
+    }
+
+    pub(super) fn of(enabled: &[Option<bool>]) -> Self {
+        if enabled.contains(&Some(true)) {
+            BinState::On
+        } else if enabled.is_empty() || enabled.contains(&None) {
+            BinState::Unknown
+        } else {
+            BinState::Off
+        }
     }
 }
 
@@ -89,7 +128,7 @@ impl Batch {
 }
 
 /// A response of all replicas.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 pub(super) struct List {
     pub(super) items: Vec<Batch>,
     /// A sentence for each replica that has not responded.
@@ -106,6 +145,23 @@ impl List {
 
     pub(super) async fn read(fleet: &Fleet, path: &str) -> Result<Self, BinError> {
         List::parse(fleet.read(path).await?)
+    }
+
+    /// The batches with these IDs.
+    pub(super) async fn of_ids(fleet: &Fleet, ids: &[String]) -> Result<Self, BinError> {
+        let ids = Vec::from_iter(BTreeSet::from_iter(ids.iter().map(String::as_str)));
+        let mut all = List::default();
+        for ids in ids.chunks(IDS_PER_REQUEST) {
+            let path = with_query(BIN, [("ids", ids.join(",").as_str())]);
+            let mut list = List::read(fleet, &path).await?;
+            // Replicas of 0.2.0 ignore the parameter.
+            list.items.retain(|batch| ids.contains(&batch.id.as_str()));
+            all.items.append(&mut list.items);
+            all.missing.append(&mut list.missing);
+        }
+        all.missing.sort();
+        all.missing.dedup();
+        Ok(all)
     }
 
     /// Its batches, if they are known to be all, and belong into one cluster.

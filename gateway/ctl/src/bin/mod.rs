@@ -45,7 +45,7 @@ use serde_json::json;
 use sluice_config::TimeSpan;
 use sluice_core::text::printable;
 
-use self::list::{Filter, List};
+use self::list::{BinState, Filter, List};
 use self::plan::Selector;
 use super::fleet::{ensure_complete, print_change};
 use super::output::{self, OutputFormat, structured};
@@ -163,6 +163,10 @@ pub(super) enum BinError {
     #[error("nothing was restored, because no batch matches; `sluice bin list` shows all")]
     NoBatch,
     #[error(
+        "nothing was restored, because the recycle bin is off; `sluice enforce bin` turns it on"
+    )]
+    Off,
+    #[error(
         "nothing was restored, because the filters could miss a batch: {}; try again, or name the \
          batches by their IDs from `sluice bin list`",
         printable(&.0.join("; "))
@@ -234,11 +238,15 @@ async fn execute(args: BinArgs) -> Result<(), BinError> {
         BinCommand::List(filter) => {
             let path = filter.path();
             let list = fleet.get(&path).await?;
-            let is_filtered = path != batch::BIN;
-            match structured(args.output, &list) {
-                Some(text) => write(&text),
-                None => write(&print::batches(&List::parse(list)?.items, is_filtered)),
+            if let Some(text) = structured(args.output, &list) {
+                return write(&text);
             }
+            let batches = List::parse(list)?.items;
+            if batches.is_empty() {
+                let state = Box::pin(BinState::read(&fleet, &path)).await;
+                return write(print::no_batches(state, path != batch::BIN));
+            }
+            write(&print::batch_table(&batches))
         }
         BinCommand::Show { id, only } => {
             let mut entries = batch::read(&fleet, std::slice::from_ref(id)).await?;

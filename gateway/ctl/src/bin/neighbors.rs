@@ -3,6 +3,7 @@
 //! Each replica forms its own batches, and a pause starts a new one. Nothing shows whether the
 //! caller meant those other deletions, so they are named, and neither restored nor a failure.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
@@ -10,7 +11,7 @@ use std::ops::RangeInclusive;
 use jiff::Timestamp;
 use sluice_core::text::printable;
 
-use super::batch::{BIN, Entry};
+use super::batch::Entry;
 use super::list::{Batch, Filter, List};
 use super::{BinError, print};
 use crate::fleet::Fleet;
@@ -65,6 +66,8 @@ impl Neighbors {
         if let Err(error) = neighbors.search(fleet, ids, times).await {
             neighbors.error = Some(error.to_string());
         }
+        let newest_first = |batch: &Batch| Reverse(batch.time.parse::<Timestamp>().ok());
+        neighbors.batches.sort_by_cached_key(newest_first);
         neighbors
     }
 
@@ -74,16 +77,10 @@ impl Neighbors {
         ids: &[String],
         times: &DeletionTimes,
     ) -> Result<(), BinError> {
-        let ids: HashSet<&String> = ids.iter().collect();
-        let all = self.list(fleet, BIN).await?.into_iter();
-        let (restored, mut others): (Vec<_>, Vec<_>) =
-            all.partition(|batch| ids.contains(&batch.id));
+        let restored = self.accept(List::of_ids(fleet, ids).await?);
         let sources: HashSet<_> = restored.iter().map(source).collect();
-        others.retain(|batch| sources.contains(&source(batch)));
-
-        // The list shows only when a batch began, but its filters know when it ended.
-        let mut near = HashSet::new();
-        for caller in BTreeSet::from_iter(others.iter().map(Batch::caller)) {
+        let mut seen: HashSet<String> = ids.iter().cloned().collect();
+        for caller in BTreeSet::from_iter(restored.iter().map(Batch::caller)) {
             for period in times.periods(caller) {
                 let time = |second: i64| Some(Timestamp::from_second(second).ok()?.to_string());
                 let filter = Filter {
@@ -92,23 +89,24 @@ impl Neighbors {
                     until: time(*period.end()),
                     ..Filter::default()
                 };
-                let found = self.list(fleet, &filter.path()).await?.into_iter();
-                // The filter also matches those who impersonate the caller.
-                let own = found.filter(|batch| batch.caller() == caller);
-                near.extend(own.map(|batch| batch.id));
+                let mut found = self.accept(List::read(fleet, &filter.path()).await?);
+                // The filter also matches other clusters, and those who impersonate the caller.
+                found.retain(|batch| batch.caller() == caller && sources.contains(&source(batch)));
+                // A long batch can be near several periods.
+                found.retain(|batch| !seen.contains(&batch.id));
+                seen.extend(found.iter().map(|batch| batch.id.clone()));
+                self.batches.append(&mut found);
             }
         }
-        others.retain(|batch| near.contains(&batch.id));
-        self.batches = others;
         Ok(())
     }
 
-    async fn list(&mut self, fleet: &Fleet, path: &str) -> Result<Vec<Batch>, BinError> {
-        let list = List::read(fleet, path).await?;
+    /// The batches of a list. What it lacks becomes the error.
+    fn accept(&mut self, list: List) -> Vec<Batch> {
         if !list.missing.is_empty() {
             self.error = Some(list.missing.join("; "));
         }
-        Ok(list.items)
+        list.items
     }
 
     /// A section of the report. Empty if there are known to be none.

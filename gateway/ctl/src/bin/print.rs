@@ -8,18 +8,22 @@ use serde_json::{Value, json};
 use sluice_core::text::printable;
 
 use super::batch::Entry;
-use super::list::Batch;
+use super::list::{Batch, BinState};
 use crate::output::{OutputFormat, note, structured, table};
 
 /// Keeps a row on one line.
 const KINDS_SHOWN: usize = 4;
 const NAMES_SHOWN: usize = 3;
 
-pub(super) fn batches(items: &[Batch], is_filtered: bool) -> String {
-    match items {
-        [] if is_filtered => "No batch matches.\n".to_owned(),
-        [] => "The recycle bin is empty.\n".to_owned(),
-        _ => batch_table(items),
+pub(super) fn no_batches(state: BinState, is_filtered: bool) -> &'static str {
+    match state {
+        BinState::Off => {
+            "The recycle bin is off, so deletions are not saved. `sluice enforce bin` turns it on.\n"
+        }
+        BinState::On if is_filtered => "No batch matches.\n",
+        BinState::On => "The recycle bin is empty.\n",
+        BinState::Unknown if is_filtered => "No batch matches, or the recycle bin is off.\n",
+        BinState::Unknown => "The recycle bin is empty or off.\n",
     }
 }
 

@@ -19,6 +19,9 @@ const FILES_MAX: u64 = 100_000;
 /// The names that the list shows for a batch.
 const NAMES_MAX: usize = 10;
 
+/// From the highest to the lowest.
+const CLASSES: [Class; 3] = [Class::Person, Class::Automation, Class::Routine];
+
 /// A file takes whole blocks.
 pub(super) const BLOCK_BYTES: u64 = 4096;
 
@@ -141,11 +144,16 @@ impl Batch {
     }
 
     /// `batch` is its id.
-    fn order_key(&self, batch: Id) -> OrderKey {
-        OrderKey {
-            class: self.header.class,
-            last_micros: self.last_micros,
-            batch,
+    fn listing(&self, batch: Id) -> Listing<'_> {
+        Listing {
+            key: OrderKey {
+                class: self.header.class,
+                last_micros: self.last_micros,
+                batch,
+            },
+            caller: self.header.origin.caller(),
+            bytes: self.bytes,
+            files: self.parts.len() as u64,
         }
     }
 
@@ -164,17 +172,87 @@ struct Usage {
 }
 
 /// Sorts the batches by class, and within a class by the time of their last deletion.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct OrderKey {
     class: Class,
     last_micros: u64,
     batch: Id,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Measure {
+    Bytes,
+    Files,
+}
+
+/// All that decides a batch's place in the [`Order`].
+struct Listing<'a> {
+    key: OrderKey,
+    caller: &'a str,
+    bytes: u64,
+    files: u64,
+}
+
+impl Listing<'_> {
+    fn candidates(&self) -> [(Measure, Candidate<'_, OrderKey>); 2] {
+        let candidate = |size| Candidate {
+            user: self.caller,
+            key: self.key,
+            size,
+        };
+        [
+            (Measure::Bytes, candidate(self.bytes)),
+            (Measure::Files, candidate(self.files)),
+        ]
+    }
+}
+
+/// The batches by age and for eviction. A batch is taken out while it changes.
+#[derive(Default)]
+struct Order {
+    by_age: BTreeSet<OrderKey>,
+    victims: BTreeMap<(Class, Measure), Victims<OrderKey>>,
+}
+
+impl Order {
+    fn add(&mut self, listing: &Listing<'_>) {
+        self.by_age.insert(listing.key);
+        for (measure, candidate) in listing.candidates() {
+            let victims = self.victims.entry((listing.key.class, measure));
+            victims.or_default().add(candidate);
+        }
+    }
+
+    fn remove(&mut self, listing: &Listing<'_>) {
+        self.by_age.remove(&listing.key);
+        for (measure, candidate) in listing.candidates() {
+            let victims = self.victims.entry((listing.key.class, measure));
+            victims.or_default().remove(candidate);
+        }
+    }
+
+    fn first_victim(&self, class: Class, measure: Measure) -> Option<Id> {
+        Some(self.victims.get(&(class, measure))?.first()?.batch)
+    }
+
+    /// The batches of a class whose last deletion is at or after `last_micros`, oldest first.
+    fn since(&self, class: Class, last_micros: u64) -> impl Iterator<Item = &OrderKey> {
+        let first = OrderKey {
+            class,
+            last_micros,
+            batch: Id(0),
+        };
+        let keys = self.by_age.range(first..);
+        keys.take_while(move |key| key.class == class)
+    }
+}
+
 pub(crate) struct Catalog {
     pub(super) bounds: Bounds,
     batches: HashMap<Id, Batch>,
-    order: BTreeSet<OrderKey>,
+    order: Order,
+    /// No batch has had a longer time between its first and its last deletion.
+    longest_micros: u64,
     usage: BTreeMap<Class, Usage>,
     /// Batches that were removed for space before their time.
     pub(crate) evicted: u64,
@@ -185,7 +263,8 @@ impl Catalog {
         Catalog {
             bounds,
             batches: HashMap::new(),
-            order: BTreeSet::new(),
+            order: Order::default(),
+            longest_micros: 0,
             usage: BTreeMap::new(),
             evicted: 0,
         }
@@ -193,6 +272,25 @@ impl Catalog {
 
     pub(crate) fn batches(&self) -> impl Iterator<Item = (Id, &Batch)> {
         self.batches.iter().map(|(id, it)| (*id, it))
+    }
+
+    pub(crate) fn batch(&self, id: &str) -> Option<(Id, &Batch)> {
+        let id = Id::parse(id)?;
+        Some((id, self.batches.get(&id)?))
+    }
+
+    /// The batches that overlap a period, and some that began just after it.
+    pub(crate) fn batches_around(
+        &self,
+        since_micros: u64,
+        until_micros: u64,
+    ) -> impl Iterator<Item = (Id, &Batch)> {
+        let latest = until_micros.saturating_add(self.longest_micros);
+        let keys = CLASSES.into_iter().flat_map(move |class| {
+            let keys = self.order.since(class, since_micros);
+            keys.take_while(move |key| key.last_micros <= latest)
+        });
+        keys.filter_map(|key| Some((key.batch, self.batches.get(&key.batch)?)))
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -204,7 +302,7 @@ impl Catalog {
     }
 
     pub(crate) fn has_batch(&self, id: &str) -> bool {
-        Id::parse(id).is_some_and(|it| self.batches.contains_key(&it))
+        self.batch(id).is_some()
     }
 
     pub(super) fn contains(&self, name: Name) -> bool {
@@ -231,8 +329,7 @@ impl Catalog {
 
     /// The files of a batch, oldest first. Empty if there is no such batch.
     pub(crate) fn files(&self, id: &str) -> Vec<Name> {
-        let found = Id::parse(id).and_then(|id| self.batches.get_key_value(&id));
-        let Some((&batch, found)) = found else {
+        let Some((batch, found)) = self.batch(id) else {
             return Vec::new();
         };
         let mut parts: Vec<_> = found.parts.iter().collect();
@@ -263,6 +360,9 @@ impl Catalog {
         self.remove(name);
         let bytes = length.next_multiple_of(BLOCK_BYTES);
         let unix_micros = header.unix_micros;
+        if let Some(batch) = self.batches.get(&name.batch) {
+            self.order.remove(&batch.listing(name.batch));
+        }
         let batch = self.batches.entry(name.batch).or_insert_with(|| Batch {
             header: header.clone(),
             bytes: 0,
@@ -274,9 +374,9 @@ impl Catalog {
             batch.header.unix_micros = unix_micros;
             batch.header.origin = header.origin.clone();
         }
-        self.order.remove(&batch.order_key(name.batch));
         batch.last_micros = batch.last_micros.max(unix_micros);
-        self.order.insert(batch.order_key(name.batch));
+        let span_micros = batch.last_micros - batch.header.unix_micros;
+        self.longest_micros = self.longest_micros.max(span_micros);
         batch.bytes += bytes;
         let part = Part {
             unix_micros,
@@ -289,6 +389,7 @@ impl Catalog {
             fingerprints: OnceLock::new(),
         };
         batch.parts.insert(name.part, Arc::new(part));
+        self.order.add(&batch.listing(name.batch));
         let usage = self.usage.entry(class).or_default();
         usage.bytes += bytes;
         usage.files += 1;
@@ -298,17 +399,20 @@ impl Catalog {
         let Some(batch) = self.batches.get_mut(&name.batch) else {
             return;
         };
-        let Some(part) = batch.parts.remove(&name.part) else {
+        let Some(bytes) = batch.parts.get(&name.part).map(|part| part.bytes) else {
             return;
         };
+        self.order.remove(&batch.listing(name.batch));
+        batch.parts.remove(&name.part);
         let class = batch.header.class;
         let usage = self.usage.entry(class).or_default();
-        usage.bytes -= part.bytes;
+        usage.bytes -= bytes;
         usage.files -= 1;
-        batch.bytes -= part.bytes;
+        batch.bytes -= bytes;
         if batch.parts.is_empty() {
-            self.order.remove(&batch.order_key(name.batch));
             self.batches.remove(&name.batch);
+        } else {
+            self.order.add(&batch.listing(name.batch));
         }
     }
 
@@ -317,11 +421,12 @@ impl Catalog {
         let mut removed = Vec::new();
         // The highest class comes first, so that a class is over its ceiling only by its own
         // batches.
-        for class in [Class::Person, Class::Automation, Class::Routine] {
+        for class in CLASSES {
             let keep_for = self.bounds.keep_for;
             let is_old = |micros| now.saturating_sub(Duration::from_micros(micros)) > keep_for;
             let old = self
-                .oldest_first(class)
+                .order
+                .since(class, 0)
                 .take_while(|it| is_old(it.last_micros));
             for batch in Vec::from_iter(old.map(|it| it.batch)) {
                 removed.extend(self.remove_batch(batch));
@@ -334,41 +439,20 @@ impl Catalog {
                 let files = ceiling(class, FILES_MAX);
                 Bound::BinFiles.hit(usize::try_from(files).unwrap_or(usize::MAX));
             }
-            let mut victims = Victims::new(self.oldest_first(class).filter_map(|key| {
-                let id = key.batch;
-                let batch = self.batches.get(&id)?;
-                // A batch is weighed by what the bin lacks: bytes, or else files.
-                let size = if lacks_space {
-                    batch.bytes
-                } else {
-                    batch.parts.len() as u64
-                };
-                let user = batch.header.origin.caller();
-                Some(Candidate { user, id, size })
-            }));
+            // A batch is weighed by what the bin lacks.
+            let measure = if lacks_space {
+                Measure::Bytes
+            } else {
+                Measure::Files
+            };
             while !self.fits(class)
-                && let Some(batch) = victims.next()
+                && let Some(victim) = self.order.first_victim(class, measure)
             {
                 self.evicted += 1;
-                removed.extend(self.remove_batch(batch));
+                removed.extend(self.remove_batch(victim));
             }
         }
         removed
-    }
-
-    /// The batches of a class, by the time of their last deletion.
-    fn oldest_first(&self, class: Class) -> impl Iterator<Item = &OrderKey> {
-        let first = OrderKey {
-            class,
-            last_micros: 0,
-            batch: Id(0),
-        };
-        let last = OrderKey {
-            class,
-            last_micros: u64::MAX,
-            batch: Id(u64::MAX),
-        };
-        self.order.range(first..=last)
     }
 
     fn fits(&self, class: Class) -> bool {
@@ -387,6 +471,8 @@ impl Catalog {
 
 #[cfg(test)]
 mod tests {
+    use std::cmp::Reverse;
+
     use super::super::format::{Origin, VERSION};
     use super::*;
 
@@ -423,6 +509,82 @@ mod tests {
             assert!(catalog.contains(name));
         }
         assert_eq!(people.map(|it| catalog.contains(it)), [false, true, true]);
+    }
+
+    /// The next victim by a scan of all batches.
+    fn scanned_victim(catalog: &Catalog, class: Class, measure: Measure) -> Option<Id> {
+        let mut users: HashMap<&str, Vec<(OrderKey, u64)>> = HashMap::new();
+        for (id, batch) in catalog.batches().filter(|(_, it)| it.header.class == class) {
+            let listing = batch.listing(id);
+            let size = match measure {
+                Measure::Bytes => listing.bytes,
+                Measure::Files => listing.files,
+            };
+            users
+                .entry(listing.caller)
+                .or_default()
+                .push((listing.key, size));
+        }
+        let ranks = users.values().map(|batches| {
+            let sizes = || batches.iter().map(|(_, size)| *size);
+            let oldest = batches.iter().map(|(key, _)| *key).min().unwrap();
+            (
+                sizes().sum::<u64>() - sizes().max().unwrap(),
+                Reverse(oldest),
+            )
+        });
+        ranks.max().map(|(_, oldest)| oldest.0.batch)
+    }
+
+    #[test]
+    fn the_order_follows_batches_that_grow_shrink_and_change_their_user() {
+        let catalog = &mut Catalog::new(Bounds::new(Duration::MAX, 4 * SIZE));
+        let mut state = 7_u64;
+        let mut below = |bound: u64| {
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (state >> 33) % bound
+        };
+        for step in 0..3000 {
+            let name = Name {
+                batch: Id(step / 20 + below(30)),
+                part: Id(below(3)),
+            };
+            let header = Header {
+                format: VERSION,
+                class: CLASSES[usize::try_from(name.batch.0 % 3).unwrap()],
+                unix_micros: step + below(300),
+                origin: Origin {
+                    user: below(4).to_string(),
+                    ..Origin::default()
+                },
+                cluster_id: None,
+            };
+            if below(4) == 0 {
+                catalog.remove(name);
+            } else {
+                catalog.insert(
+                    name,
+                    &header,
+                    Summary::default(),
+                    (1 + below(8)) * BLOCK_BYTES,
+                );
+            }
+            catalog.trim(Duration::ZERO);
+            for measure in [Measure::Bytes, Measure::Files] {
+                let expected = scanned_victim(catalog, header.class, measure);
+                assert_eq!(catalog.order.first_victim(header.class, measure), expected);
+            }
+            let since = below(step + 1);
+            let until = since + below(200);
+            let found = Vec::from_iter(catalog.batches_around(since, until).map(|(id, _)| id));
+            for (id, batch) in catalog.batches() {
+                let overlaps = batch.last_micros >= since && batch.header.unix_micros <= until;
+                assert!(!overlaps || found.contains(&id), "step {step}");
+            }
+        }
+        assert!(catalog.evicted > 100, "{}", catalog.evicted);
     }
 
     #[test]

@@ -4,67 +4,95 @@
 //! weight: in a full bin, the deletion of one large namespace would otherwise evict itself.
 
 use std::cmp::Reverse;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap};
 
-/// A batch that may be evicted.
-pub(super) struct Candidate<'a, T> {
+/// A batch that may be evicted. Older batches have lower keys, and no two have the same.
+#[derive(Clone, Copy)]
+pub(super) struct Candidate<'a, K> {
     pub(super) user: &'a str,
-    pub(super) id: T,
+    pub(super) key: K,
     pub(super) size: u64,
 }
 
-/// A candidate in the queue of its user.
-struct Queued<T> {
-    /// Among the batches of all users, oldest first.
-    position: usize,
-    id: T,
-    size: u64,
-}
-
-/// The batches of one user, oldest first.
-struct User<T> {
-    batches: VecDeque<Queued<T>>,
+/// The batches of one user.
+struct User<K> {
+    by_age: BTreeSet<K>,
+    by_size: BTreeSet<(u64, K)>,
     total: u64,
-    largest: u64,
 }
 
-/// Yields batches in the order in which they are evicted.
-pub(super) struct Victims<T>(Vec<User<T>>);
+/// The highest rank loses a batch. Among users of equal weight, that is the oldest batch.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank<K> {
+    weight: u64,
+    oldest: Reverse<K>,
+}
 
-impl<T> Victims<T> {
-    /// Takes the batches, oldest first.
-    pub(super) fn new<'a>(batches: impl Iterator<Item = Candidate<'a, T>>) -> Self {
-        let mut users = HashMap::new();
-        for (position, Candidate { user, id, size }) in batches.enumerate() {
-            let user = users.entry(user).or_insert_with(|| User {
-                batches: VecDeque::new(),
-                total: 0,
-                largest: 0,
-            });
-            user.batches.push_back(Queued { position, id, size });
-            user.total += size;
-            user.largest = user.largest.max(size);
-        }
-        Victims(users.into_values().collect())
+impl<K: Copy + Ord> User<K> {
+    /// `None` without batches.
+    fn rank(&self) -> Option<Rank<K>> {
+        let (largest, _) = self.by_size.last()?;
+        Some(Rank {
+            weight: self.total - largest,
+            oldest: Reverse(*self.by_age.first()?),
+        })
     }
 }
 
-impl<T> Iterator for Victims<T> {
-    type Item = T;
+/// Knows which batch goes next. It follows each change, so that no deletion has to scan a full bin.
+/// It holds only the catalog's batches, and so has the catalog's bound.
+pub(super) struct Victims<K> {
+    users: HashMap<String, User<K>>,
+    ranks: BTreeSet<Rank<K>>,
+}
 
-    fn next(&mut self) -> Option<T> {
-        // Among users of equal weight, the oldest batch goes. A user without batches ranks lowest.
-        let rank = |user: &&mut User<T>| {
-            let oldest = user.batches.front().map(|batch| batch.position);
-            oldest.map(|oldest| (user.total - user.largest, Reverse(oldest)))
-        };
-        let user = self.0.iter_mut().max_by_key(rank)?;
-        let Queued { id, size, .. } = user.batches.pop_front()?;
-        user.total -= size;
-        if size == user.largest && user.batches.iter().all(|it| it.size < size) {
-            user.largest = user.batches.iter().map(|it| it.size).max().unwrap_or(0);
+impl<K> Default for Victims<K> {
+    fn default() -> Self {
+        Victims {
+            users: HashMap::new(),
+            ranks: BTreeSet::new(),
         }
-        Some(id)
+    }
+}
+
+impl<K: Copy + Ord> Victims<K> {
+    pub(super) fn add(&mut self, batch: Candidate<'_, K>) {
+        self.change(batch.user, |user| {
+            user.by_age.insert(batch.key);
+            user.by_size.insert((batch.size, batch.key));
+            user.total += batch.size;
+        });
+    }
+
+    /// `batch` must be as it was added.
+    pub(super) fn remove(&mut self, batch: Candidate<'_, K>) {
+        self.change(batch.user, |user| {
+            user.by_age.remove(&batch.key);
+            user.by_size.remove(&(batch.size, batch.key));
+            user.total -= batch.size;
+        });
+    }
+
+    /// The batch to evict first.
+    pub(super) fn first(&self) -> Option<K> {
+        self.ranks.last().map(|rank| rank.oldest.0)
+    }
+
+    fn change(&mut self, name: &str, change: impl FnOnce(&mut User<K>)) {
+        let user = self.users.entry(name.to_owned()).or_insert_with(|| User {
+            by_age: BTreeSet::new(),
+            by_size: BTreeSet::new(),
+            total: 0,
+        });
+        if let Some(rank) = user.rank() {
+            self.ranks.remove(&rank);
+        }
+        change(user);
+        if let Some(rank) = user.rank() {
+            self.ranks.insert(rank);
+        } else {
+            self.users.remove(name);
+        }
     }
 }
 
@@ -81,8 +109,18 @@ mod tests {
             ("tenant", "third", 10),
             ("other", "namespace", 50),
         ];
-        let batches = batches.map(|(user, id, size)| Candidate { user, id, size });
-        let order: Vec<_> = Victims::new(batches.into_iter()).collect();
+        let candidate = |key: usize| {
+            let (user, _, size) = batches[key];
+            Candidate { user, key, size }
+        };
+        let mut victims = Victims::default();
+        (0..batches.len()).for_each(|key| victims.add(candidate(key)));
+        let mut order = Vec::new();
+        while let Some(key) = victims.first() {
+            victims.remove(candidate(key));
+            order.push(batches[key].1);
+        }
         assert_eq!(order, ["first", "second", "precious", "third", "namespace"]);
+        assert!(victims.users.is_empty());
     }
 }

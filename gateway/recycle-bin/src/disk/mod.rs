@@ -9,7 +9,7 @@ pub(crate) mod search;
 mod store;
 
 pub use catalog::Bounds;
-pub(crate) use catalog::{Batch, Name, Part};
+pub(crate) use catalog::{Batch, Catalog, Id, Name, Part};
 pub(crate) use draft::{Draft, Saved};
 pub(crate) use links::{Link, Phase, Subject, Ticket};
 pub use store::Store;

@@ -69,3 +69,24 @@ async fn a_batch_lists_only_its_own_volumes_and_never_guesses() {
     let unknown = admin::volumes(&bins, &batch).await;
     assert!(matches!(unknown, Err(admin::VolumesError::Cluster(_))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_list_can_be_limited_to_some_ids() {
+    let rig = Rig::new();
+    for user in ["ann", "bob", "eve"] {
+        rig.create("ServiceAccount", user, None, json!({}));
+        rig.save(user, "ServiceAccount", user).await.keep().await;
+    }
+    let ids = [rig.batch_of("ann"), rig.batch_of("eve"), "none".to_owned()];
+    for (user, expected) in [("", &["ann", "eve"][..]), ("eve", &["eve"]), ("bob", &[])] {
+        let filter = admin::Filter {
+            ids: ids.clone().into(),
+            user: user.to_owned(),
+            ..admin::Filter::default()
+        };
+        let items = admin::search(&rig.as_bins(), &filter).await.unwrap();
+        let mut users = Vec::from_iter(items.iter().map(|item| json!(item)["user"].clone()));
+        users.sort_by_key(Value::to_string);
+        assert_eq!(users, expected);
+    }
+}

@@ -1,7 +1,7 @@
 //! Which batches and objects a restore takes, and which others it names.
 
 use super::*;
-use crate::bin::list::List;
+use crate::bin::list::{BinState, List};
 use crate::bin::neighbors::{DeletionTimes, Neighbors};
 
 #[test]
@@ -67,6 +67,19 @@ fn filters_select_only_from_a_whole_list_and_one_cluster() {
     assert!(matches!(mixed, Err(BinError::SeveralClusters(_))));
     let partial = select(&["prod"], down);
     assert!(matches!(partial, Err(BinError::PartialList(_))));
+}
+
+#[test]
+fn the_bin_is_called_off_only_if_every_replica_says_so() {
+    for (enabled, expected) in [
+        (&[Some(false), Some(false)][..], "The recycle bin is off,"),
+        (&[Some(false), Some(true), None], "No batch matches.\n"),
+        (&[Some(false), None], "No batch matches, or"),
+        (&[], "No batch matches, or"),
+    ] {
+        let text = crate::bin::print::no_batches(BinState::of(enabled), true);
+        assert!(text.starts_with(expected), "{text}");
+    }
 }
 
 #[test]
