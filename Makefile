@@ -54,6 +54,7 @@ verify-scripts:
 	python3 -B -m doctest e2e/bench/fleet/capacity_search.py
 	cd e2e/bench/fleet && python3 -B -m unittest --buffer capacity_test
 	cd e2e/bench/storms && python3 -B -m unittest verdicts_test
+	cd e2e/bench && python3 -B -m unittest harness.comparison_test
 
 verify-deps:
 	"$$(.ci/tool.sh cargo-deny)" --locked check --config .ci/deny.toml bans licenses

@@ -243,16 +243,16 @@ class Plane:
         self.wait_ready(name, port)
         return port
 
-    def write_site(self, apiservers: list[int], port: int, admin_port: int) -> None:
-        """Runs `sluice init` into the directory `site`."""
+    def write_site(self, apiservers: list[int], port: int, admin_port: int, binary: str = "") -> None:
+        """Runs `sluice init` into the directory `site`, with the plane's binary unless another is given."""
         self.site_ports = (port, admin_port)
-        self.run(self.sluice, "init", "--kubeconfig", self.kubeconfig(apiservers[0]), "--ca-cert=ca.crt", "--ca-key=ca.key", "--out=site",
+        self.run(binary or self.sluice, "init", "--kubeconfig", self.kubeconfig(apiservers[0]), "--ca-cert=ca.crt", "--ca-key=ca.key", "--out=site",
                  "--name=prod", f"--listen=127.0.0.1:{port}", f"--admin-listen=127.0.0.1:{admin_port}",
                  *(f"--apiserver=https://127.0.0.1:{it}" for it in apiservers), *os.environ.get("INIT_FLAGS", "").split())
 
-    def init_site(self, apiservers: list[int], port: int, admin_port: int) -> None:
+    def init_site(self, apiservers: list[int], port: int, admin_port: int, binary: str = "") -> None:
         """Writes the site, and grants the gateway its rights."""
-        self.write_site(apiservers, port, admin_port)
+        self.write_site(apiservers, port, admin_port, binary)
         self.run(part("kubectl"), "--kubeconfig", self.kubeconfig(apiservers[0]), "--cache-dir=kubectl", "apply", "-f", "site/rbac.yaml",
                  "-f", "site/admission.yaml")
 
