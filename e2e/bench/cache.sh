@@ -13,6 +13,7 @@
 #                        LIST label, GET, watch
 #   PODS=5000            pods of about 5 KB
 #   CACHE_WATCHES=1000   concurrent watches, twenty on each connection
+#   BASELINE=PATH        another binary, which takes turns with SLUICE in every group
 #   BATCH_EVENTS=250ms   batchEvents in `reads`, or `off`
 #
 # Both sides read as the same user, whose rights come from RBAC. `reads` runs the site of `sluice init`;
@@ -29,12 +30,14 @@ CACHE_DIR=$OUT/cache
 CACHE_APISERVER=28170
 CACHE_FRONT=28180
 CACHE_GATEWAY_PID=
+# Whose gateway is measured: sluice or baseline.
+CACHE_SIDE=sluice
 CACHE_CLUSTER_PIDS=()
 
 # cache_load OPTION... MODE: read-load, through the gateway unless an option names another server.
 cache_load() {
     "$OUT/read-load" --ca "$CACHE_DIR/pki/ca.crt" --client "$CACHE_DIR/pki/plain-user" --admin "$CACHE_DIR/pki/load" \
-        --write-to "https://127.0.0.1:$CACHE_APISERVER" --server "https://127.0.0.1:$CACHE_FRONT" --label sluice \
+        --write-to "https://127.0.0.1:$CACHE_APISERVER" --server "https://127.0.0.1:$CACHE_FRONT" --label "$CACHE_SIDE" \
         --pods "$CACHE_PODS" --seconds "$SECONDS_EACH" "$@"
 }
 
@@ -42,6 +45,32 @@ cache_load() {
 cache_measure() {
     cache_load --cached --pid "$CACHE_GATEWAY_PID" --also "$(IFS=, && echo "${CACHE_CLUSTER_PIDS[*]}")" --case "$@" |
         tee -a "$ROWS"
+}
+
+# cache_continues ROUND CASE...: whether the cases that begin with these names need a round after that one.
+cache_continues() {
+    local reply
+    reply=$("$HERE/baseline.py" "$ROWS" --rounds "$ROUNDS" --continues-after "$@") || exit 1
+    [ "$reply" = yes ]
+}
+
+# cache_as SIDE COMMAND...: runs the command with that side's binary as SLUICE.
+cache_as() {
+    local CACHE_SIDE=$1 SLUICE=$SLUICE
+    [ "$CACHE_SIDE" = sluice ] || SLUICE=$BASELINE
+    "${@:2}"
+}
+
+# cache_compared FUNCTION CASE...: the function measures these cases. With BASELINE, it runs for each
+# binary in turn, one round at a time.
+cache_compared() {
+    local number=0 sides=(sluice baseline) side
+    [ -n "${BASELINE:-}" ] || { "$1"; return; }
+    while cache_continues "$number" "${@:2}"; do
+        number=$((number + 1))
+        for side in "${sides[@]}"; do ROUNDS=1 cache_as "$side" "$1"; done
+        sides=("${sides[1]}" "${sides[0]}")
+    done
 }
 
 cache_grant() {
@@ -93,8 +122,19 @@ cache_fill() {
     cache_load --pods "$1" --etcd "http://127.0.0.1:$((CACHE_APISERVER + 1))" fill
 }
 
+# cache_start_site PORT: that of this side's `sluice init`. Its process is then the last in PIDS.
+cache_start_site() {
+    local dir=$CACHE_DIR/$CACHE_SIDE
+    mkdir -p "$dir"
+    ln -sfn ../pki "$dir/pki"
+    init_site "$dir" "$1" $CACHE_APISERVER
+    [ -z "${BATCH_EVENTS:-}" ] || sed -i "s/batchEvents: [^ ]*/batchEvents: $BATCH_EVENTS/; /batchEvents: off/d" "$dir/site/rules/cache.yaml"
+    start_site "$dir" "$1"
+}
+
 cache_reads() {
-    local all="/api/v1/pods?resourceVersion=0" round row who order arguments
+    local all="/api/v1/pods?resourceVersion=0" round=0 is_due=1 row who order arguments
+    local -A ports=([sluice]=$CACHE_FRONT [baseline]=$((CACHE_FRONT + 2))) pids=()
     local -A options=(
         [LIST json]="--path $all get"
         [LIST consistent]="--path /api/v1/pods get"
@@ -104,29 +144,35 @@ cache_reads() {
         [GET]="--path /api/v1/namespaces/load-0/pods/pod-000000?resourceVersion=0 --clients 16 --connections 4 get"
         [watch]="--path /api/v1/pods --clients $CACHE_WATCHES --connections $(((CACHE_WATCHES + 19) / 20)) --rate 20 watch"
     )
-    init_site "$CACHE_DIR" $CACHE_FRONT $CACHE_APISERVER
-    [ -z "${BATCH_EVENTS:-}" ] || sed -i "s/batchEvents: [^ ]*/batchEvents: $BATCH_EVENTS/; /batchEvents: off/d" "$CACHE_DIR/site/rules/cache.yaml"
-    start_site "$CACHE_DIR" $CACHE_FRONT
-    CACHE_GATEWAY_PID=${PIDS[-1]}
-    for round in $(seq "$ROUNDS"); do
-        order=(sluice direct)
-        [ $((round % 2)) = 1 ] || order=(direct sluice)
+    for who in ${BASELINE:+baseline} sluice; do
+        cache_as "$who" cache_start_site "${ports[$who]}"
+        pids[$who]=${PIDS[-1]}
+    done
+    CACHE_GATEWAY_PID=${pids[sluice]}
+    while [ -n "$is_due" ]; do
+        round=$((round + 1)) is_due=
+        order=(sluice ${BASELINE:+baseline} direct)
+        [ $((round % 2)) = 1 ] || order=(direct ${BASELINE:+baseline} sluice)
         for row in "LIST json" "LIST consistent" "LIST protobuf" "LIST gzip" "LIST label" GET watch; do
             [[ $row =~ ${ROWS_ONLY:-.} ]] || continue
+            cache_continues $((round - 1)) "cache $row" || continue
+            is_due=1
             read -ra arguments <<<"${options[$row]}"
             for who in "${order[@]}"; do
-                say "round $round of $ROUNDS: cache $row, $who"
+                [[ $who != direct || ($round -le $ROUNDS && ${DIRECT:-1} != 0) ]] || continue
+                say "round $round: cache $row, $who"
                 # The apiserver may still be collecting the garbage of the last row.
                 sleep 1
-                if [ "$who" = sluice ]; then
-                    cache_measure "cache $row" "${arguments[@]}"
-                else
+                if [ "$who" = direct ]; then
                     cache_load --server "https://127.0.0.1:$CACHE_APISERVER" --label direct --case "cache $row" \
                         --pid "${CACHE_CLUSTER_PIDS[1]}" --also "${CACHE_CLUSTER_PIDS[0]}" "${arguments[@]}" | tee -a "$ROWS"
+                else
+                    cache_measure "cache $row" --label "$who" --server "https://127.0.0.1:${ports[$who]}" --pid "${pids[$who]}" "${arguments[@]}"
                 fi
             done
         done
     done
+    [ -z "${BASELINE:-}" ] || halt "${pids[baseline]}"
 }
 
 # cache_load_memory CASE: starts a new gateway, and reports by how much its first load grows it.
@@ -153,6 +199,14 @@ cache_memory() {
         --path "/api/v1/pods?watch=true&allowWatchBookmarks=true&resourceVersion=$(cache_status | jq -r .resourceVersion)" hold
 }
 
+# cache_at_scale: with as many pods as cache_scale has stored.
+cache_at_scale() {
+    cache_load_memory "memory at $((pods / CACHE_PODS))x the pods"
+    for _ in $(seq "$ROUNDS"); do
+        cache_measure "cache at $pods pods" --path "/api/v1/pods?resourceVersion=0" get
+    done
+}
+
 cache_scale() {
     local pods
     for pods in "$CACHE_PODS" $((10 * CACHE_PODS)); do
@@ -160,15 +214,13 @@ cache_scale() {
             halt "$CACHE_GATEWAY_PID"
             cache_fill "$pods"
         fi
-        cache_load_memory "memory at $((pods / CACHE_PODS))x the pods"
-        for _ in $(seq "$ROUNDS"); do
-            cache_measure "cache at $pods pods" --path "/api/v1/pods?resourceVersion=0" get
-        done
+        cache_compared cache_at_scale "memory at $((pods / CACHE_PODS))x" "cache at $pods pods"
     done
 }
 
 cache_barrier() {
-    local list="/api/v1/pods?labelSelector=app%3Dapp-00"
+    local list="/api/v1/pods?labelSelector=app%3Dapp-00" first=${#PIDS[@]}
+    rm -rf "$CACHE_DIR/store"
     cache_start_gateway metastore
     start_apiserver "$CACHE_DIR" $CACHE_APISERVER "http://127.0.0.1:$((CACHE_APISERVER + 1))"
     CACHE_CLUSTER_PIDS=("${PIDS[-1]}")
@@ -181,10 +233,15 @@ cache_barrier() {
         cache_measure "barrier, quiet" --path "$list" barrier
         cache_measure "barrier, after a write" --path "$list" --after-write barrier
     done
+    cache_stop "$first"
 }
 
 cache_limits() {
-    local CACHE_POLICY="resources: [pods, configmaps, secrets], memoryLimit: ${CACHE_LIMIT_MIB}Mi" states
+    local CACHE_POLICY="resources: [pods, configmaps, secrets], memoryLimit: ${CACHE_LIMIT_MIB}Mi" states first=${#PIDS[@]}
+    rm -rf "$CACHE_DIR/etcd"
+    start_cluster "$CACHE_DIR" $CACHE_APISERVER
+    CACHE_CLUSTER_PIDS=("${PIDS[@]:first}")
+    cache_grant
     cache_load --pods 100 fill
     cache_start_gateway
     cache_warm >/dev/null
@@ -196,6 +253,7 @@ cache_limits() {
     cache_measure "memory under pressure" --limit-mib "$CACHE_LIMIT_MIB" squeeze
     states=$(as_client "$CACHE_DIR" "https://127.0.0.1:$((CACHE_FRONT + 1))/admin/v1/cache" | jq -c '[.items[].state]')
     [ "$states" = '["ready","tooLarge"]' ] || { say "the feeds of ConfigMaps and Secrets are $states"; exit 1; }
+    cache_stop "$first"
 }
 
 # cache_maximum PODS: the limit is four times their size and at least 1Gi, as from `sluice init`.
@@ -240,23 +298,13 @@ bench_cache() {
         cache_grant
         cache_fill "$CACHE_PODS"
         # In this order: scale adds pods.
-        for group in reads memory scale; do
-            [[ $CACHE_GROUPS != *$group* ]] || "cache_$group"
-        done
+        [[ $CACHE_GROUPS != *reads* ]] || cache_reads
+        [[ $CACHE_GROUPS != *memory* ]] || cache_compared cache_memory "memory, small" "cache memory" "stalled LIST" "idle watcher"
+        [[ $CACHE_GROUPS != *scale* ]] || cache_scale
         cache_stop "$first"
     fi
-    if [[ $CACHE_GROUPS == *barrier* ]]; then
-        cache_barrier
-        cache_stop "$first"
-    fi
-    if [[ $CACHE_GROUPS == *limits* ]]; then
-        rm -rf "$CACHE_DIR/etcd"
-        start_cluster "$CACHE_DIR" $CACHE_APISERVER
-        CACHE_CLUSTER_PIDS=("${PIDS[@]:first}")
-        cache_grant
-        cache_limits
-        cache_stop "$first"
-    fi
+    [[ $CACHE_GROUPS != *barrier* ]] || cache_compared cache_barrier barrier
+    [[ $CACHE_GROUPS != *limits* ]] || cache_compared cache_limits "small consistent" "memory under"
     if [[ $CACHE_GROUPS == *maximum* ]]; then
         ulimit -Sn "$(ulimit -Hn)"
         for pods in ${MAXIMUM_PODS:-15000 150000}; do

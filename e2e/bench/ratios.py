@@ -220,7 +220,7 @@ def cache_limits() -> None:
         if case.endswith("scripted pods"):
             lines.append(f"{case:<24}{found['load_s']:>9.2f} s to load {found['object_bytes'] >> 20} MiB; "
                          f"peak RSS {found['peak_mib']:.0f} MiB with {found['ops']} nodes, {found['updated_peak_mib']:.0f} after an update for each")
-    sizes = [case for case, _ in rows if case.startswith("cache at ")]
+    sizes = [case for case, who in rows if case.startswith("cache at ") and who == "sluice"]
     costs = [median(case, "sluice", CPU) * 1000 / median(case, "sluice", "bytes") for case in sizes]
     for case, cost in zip(sizes, costs):
         lines.append(f"{case:<24}{cost:>9.2f} {'ns of CPU per byte':<36}{cache_verdict(case, f'{cost / costs[0]:.2f}x the first')}")

@@ -17,9 +17,10 @@ from pathlib import Path
 
 from harness.balanced import Steps
 from harness.cluster import CURRENT_SHARE, WATCHES_PER_NODE, Driver, Row
+from harness.comparison import in_turn, round_numbers
 from harness.plane import Plane, PlaneError, part, until
 from large_plane import APISERVER, GATEWAY, LargePlane
-from large_report import print_report
+from large_report import baseline_comparisons, print_report
 from large_roll import ROLL_SECONDS, TOKENS_FILE, WATCHES_PER_TOKEN, Roll
 from large_seed import (
     APPLICATIONS,
@@ -195,7 +196,8 @@ def main() -> None:
         load["tokens"] = args.tokens
     data = large_data(args.nodes)
     rows: list[Row] = []
-    for setup in args.setups * args.rounds:
+    numbers = round_numbers(args.rounds, lambda: any(compared.is_noisy() for compared in baseline_comparisons(rows).values()))
+    for setup in (setup for number in numbers for setup in in_turn(args.setups, number) if number < args.rounds or setup != "direct"):
         with Plane(binaries[setup]) as plane:
             for row in measure_phases(LargePlane(plane, data, args.is_rolling), args):
                 rows.append({"setup": setup, **row, "load": load, "binary": digests.get(setup)})

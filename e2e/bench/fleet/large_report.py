@@ -4,10 +4,12 @@
 import json
 import statistics
 import sys
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
 from harness.cluster import Row
+from harness.comparison import Comparison, print_comparisons
 from harness.kept_runs import read_rows
 from harness.plane import PlaneError
 from production_report import print_table
@@ -33,10 +35,23 @@ def phase_lines(rows: list[Row], peer: str, programs: list[str]) -> Iterator[lis
         yield [f"{rows[0]['phase']}: {name}", format_median(ours), format_median(theirs), ratio]
 
 
+def baseline_comparisons(rows: list[Row]) -> dict[str, Comparison]:
+    samples: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
+    for row in rows:
+        if row["settled"]:
+            for name, value in figures(row, COMPARED["baseline"][1]).items():
+                samples[f"{row['phase']}: gateway's {name}"][row["setup"]].append(value)
+    return {name: Comparison(setups["front"], setups["baseline"]) for name, setups in samples.items() if setups["front"] and setups["baseline"]}
+
+
 def print_load(rows: list[Row]) -> None:
     if len({(row["setup"], row["binary"]) for row in rows}) > len({row["setup"] for row in rows}):
         raise PlaneError("a setup has rows of several binaries: name only the files of one")
+    comparisons = baseline_comparisons(rows)
     for peer, (title, programs) in COMPARED.items():
+        if peer == "baseline" and comparisons:
+            print_comparisons(comparisons)
+            continue
         compared = [row for row in rows if row["setup"] in ("front", peer)]
         lines = [[title, "front (runs)", f"{peer} (runs)", "ratio"]]
         for phase in dict.fromkeys(row["phase"] for row in compared):
