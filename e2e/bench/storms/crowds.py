@@ -56,6 +56,8 @@ class Crowd:
     read_rate: int = 0
     # Its clients connect before its time starts, and a worker goes on once its watch has started.
     is_batch: bool = False
+    # It also repeats a request that has timed out in the apiserver, as a controller does.
+    persists: bool = False
 
 
 class Summary(TypedDict):
@@ -68,7 +70,7 @@ class Summary(TypedDict):
     codes: dict[str, int]
     mib: float
     gap_ms: int
-    p50_ms: int
+    p50_ms: float
     p90_ms: int
     max_ms: int
     # Until its last worker has ended.

@@ -3,7 +3,7 @@
 import json
 from dataclasses import dataclass, replace
 
-from contents import CUSTOM, custom_object, pod, random_text
+from contents import CUSTOM, LEASES, custom_object, pod, random_text
 from crowds import Step, get, patch, post
 
 NAMESPACE = "work"
@@ -44,10 +44,21 @@ class Case:
     # Its clients pause between requests and connect anew for each, so it is judged by its median request.
     is_polling: bool = False
     expects_not_found: bool = False
+    # The delay of a webhook that reviews each update.
+    webhook_seconds: float = 0
+    # One client sends it twice before the batch, the same way.
+    prelude: Step | None = None
+    # It precedes each request, and counts towards the time.
+    other_write: Step | None = None
+    # Its batch outlasts the apiserver's timeout, so its clients repeat requests. A gateway is warm for most of it, and gets no second one.
+    is_long: bool = False
+
+    def steps(self) -> list[Step]:
+        return [self.other_write, self.step] if self.other_write else [self.step]
 
     def limit_ms(self, direct_ms: float) -> float:
         concurrency = self.clients * self.workers
-        requests_in_turn = 1 if self.is_polling else self.requests / concurrency
+        requests_in_turn = 1 if self.is_polling else len(self.steps()) * self.requests / concurrency
         is_burst = "watch=" in self.step.path and concurrency > 1
         ratio = BINNED_RATIO_MAX if self.is_binned else RATIO_MAX
         return ratio * direct_ms + REQUEST_ALLOWANCE_MS * requests_in_turn + BURST_ALLOWANCE_MS * is_burst
@@ -95,6 +106,11 @@ def empty_watches(name: str, count: int, resources: dict[str, str]) -> Case:
     return Case(f"watch-empty-{name}-x{count}", config_maps(1), step, count, clients=count // 60, workers=60)
 
 
+def shared(name: str, step: Step, requests: int, webhook_seconds: float) -> Case:
+    """50 clients write one object."""
+    return Case(f"shared-{name}-x50", workflows(1), step, requests, clients=50, stored=1, webhook_seconds=webhook_seconds)
+
+
 def distant(near: Case) -> Case:
     return replace(near, name=f"distant-{near.name}", is_distant=True)
 
@@ -110,6 +126,11 @@ MANY_RESOURCES = {
     "/apis/rbac.authorization.k8s.io/v1": "roles rolebindings",
     CUSTOM: "workflows",
 }
+SHARED_OBJECT = workflows(1).path + "/item-0"
+OWN_ENTRY = patch(SHARED_OBJECT, {"status": {"entry-{round}": "done"}})
+# It moves the cluster's revision, so that only a bookmark can prove the feed of another resource current.
+LEASE_RENEWAL = patch(f"{LEASES}/{NAMESPACE}/leases/leader?fieldManager=bench", content_type="application/apply-patch+yaml",
+                      body={"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "leader"}, "spec": {"holderIdentity": "{round}"}})
 CASES = [
     case("create", "configmap-1k", config_maps(1), 100),
     case("create", "configmap-750k", config_maps(750), 60, clients=60),
@@ -120,6 +141,7 @@ CASES = [
     case("get", "custom-30k", workflows(30), 300, clients=50, stored=10),
     case("list", "configmap-1k", config_maps(1), 10, stored=100),
     case("list", "custom-30k", workflows(30), 50, clients=50, stored=10),
+    replace(case("list", "quiet-10m", config_maps(750), 5, stored=14), other_write=LEASE_RENEWAL),
     case("update", "configmap-30k", config_maps(30), 200, clients=50, stored=100),
     case("patch", "custom-1k", workflows(1), 300, clients=50, stored=100),
     case("patch", "configmap-750k", config_maps(750), 10, stored=2),
@@ -135,6 +157,9 @@ CASES = [
     empty_watches("kinds", 1500, MANY_RESOURCES),
     Case("poll-pods-x600", PODS, get(PODS.path + "?labelSelector=app%3Dapp-{item}", modulo=PODS.modulo), 1800, clients=600, stored=2000,
          is_polling=True),
+    shared("unchanged", patch(SHARED_OBJECT, {"metadata": {"name": "item-0"}}), 100, webhook_seconds=0.3),
+    replace(shared("dry-runs", replace(OWN_ENTRY, path=SHARED_OBJECT + "?dryRun=All"), 100, webhook_seconds=0.3), prelude=OWN_ENTRY),
+    replace(shared("changes", OWN_ENTRY, 50, webhook_seconds=2), is_long=True),
     distant(case("create", "configmap-1k", config_maps(1), 300, clients=50)),
     distant(case("create", "configmap-750k", config_maps(750), 60, clients=60)),
     distant(case("delete", "configmap-1k", config_maps(1), 300, clients=50)),

@@ -32,6 +32,7 @@ type crowd struct {
 	Reconnects  bool     `json:"reconnects"`
 	ReadRate    int      `json:"read_rate"`
 	IsBatch     bool     `json:"is_batch"`
+	Persists    bool     `json:"persists"`
 }
 
 type step struct {

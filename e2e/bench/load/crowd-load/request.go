@@ -56,6 +56,9 @@ func (w *worker) send(ctx context.Context, step step, began time.Time) (listMeta
 		if err != nil {
 			return listMetadata{}, err
 		}
+		if w.crowd.Persists && response.StatusCode >= http.StatusInternalServerError {
+			continue
+		}
 		if response.StatusCode >= http.StatusMultipleChoices {
 			return listMetadata{}, fmt.Errorf("status %d", response.StatusCode)
 		}

@@ -17,7 +17,7 @@ type summary struct {
 	Codes       map[int]int    `json:"codes"`
 	MiB         float64        `json:"mib"`
 	GapMs       int64          `json:"gap_ms"`
-	P50Ms       int64          `json:"p50_ms"`
+	P50Ms       float64        `json:"p50_ms"`
 	P90Ms       int64          `json:"p90_ms"`
 	MaxMs       int64          `json:"max_ms"`
 	TotalMs     float64        `json:"total_ms"`
@@ -89,7 +89,7 @@ func (t *tally) summarize() summary {
 	result.GapMs = max(t.longestGap, time.Since(t.lastSuccess)).Milliseconds()
 	if count := len(t.latencies); count > 0 {
 		slices.Sort(t.latencies)
-		result.P50Ms = t.latencies[count/2].Milliseconds()
+		result.P50Ms = float64(t.latencies[count/2].Microseconds()) / 1000
 		result.P90Ms = t.latencies[count*9/10].Milliseconds()
 		result.MaxMs = t.latencies[count-1].Milliseconds()
 	}
