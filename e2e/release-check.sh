@@ -8,7 +8,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-parts=(test-long test-node test-cluster test-kubeadm faults soak requests storms robustness conformance replicated test-control test-observe rollout test-tikv)
+parts=(test-long test-node test-cluster test-kubeadm faults soak requests search storms robustness conformance replicated test-control test-observe rollout test-tikv)
 [ $# -gt 0 ] || set -- "${parts[@]}"
 for part; do
     [[ " ${parts[*]} " == *" $part "* ]] || { echo "unknown part '$part': use ${parts[*]}" >&2 && exit 2; }
@@ -26,7 +26,7 @@ for part; do
     case $part in
     conformance) arguments=(conformance INIT=1) ;;
     replicated) arguments=(conformance REPLICATED=1 COMPONENTS=gateway) ;;
-    requests | storms) arguments=(bench "PART=$part") ;;
+    requests | search | storms) arguments=(bench "PART=$part") ;;
     *) arguments=("$part") ;;
     esac
     # The part's own make must not inherit the selection, which is also a variable of `conformance`.
