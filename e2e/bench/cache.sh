@@ -7,8 +7,7 @@
 #     barrier   latency that a consistent read adds when the apiserver uses the gateway's metastore
 #     limits    latency that the gateway adds to a small consistent list, and its peak memory with stalled
 #               readers and a resource that does not fit in CACHE_LIMIT_MIB=64
-#     maximum   load time and memory with MAXIMUM_PODS="15000 150000" of 10 kB and a node's watch for every
-#               30, from a scripted source instead of an apiserver; needs 4 GiB
+#     maximum   the group `nodes` of fleet/pods.py in JSON, with MAXIMUM_PODS="15000 150000"; needs 4 GiB
 #   ROWS_ONLY=REGEX      only these reads, of: LIST json, LIST consistent, LIST protobuf, LIST gzip,
 #                        LIST label, GET, watch
 #   PODS=5000            pods of about 5 KB
@@ -88,7 +87,6 @@ cache_start_gateway() {
     # It would otherwise load the feeds that its predecessor used.
     rm -rf "$CACHE_DIR/state"
     sluice_config "$CACHE_DIR" $CACHE_FRONT $CACHE_APISERVER
-    [ -z "${CACHE_IS_SCRIPTED:-}" ] || declare_client_ca "$CACHE_DIR" "$SLUICE"
     if [ $# -gt 0 ]; then
         prefix=", metastorePrefix: /registry"
         echo "metastore: { dataDir: store, etcd: { address: '127.0.0.1:$((CACHE_APISERVER + 1))', insecureLoopback: true } }" \
@@ -256,22 +254,6 @@ cache_limits() {
     cache_stop "$first"
 }
 
-# cache_maximum PODS: the limit is four times their size and at least 1Gi, as from `sluice init`.
-cache_maximum() {
-    local CACHE_POLICY="resources: [pods], memoryLimit: $(($1 > 25600 ? $1 / 25 : 1024))Mi, batchEvents: 250ms" measured
-    say "$1 pods from a scripted source"
-    "$OUT/read-load" --ca "$CACHE_DIR/pki/ca.crt" --client "$CACHE_DIR/pki/apiserver" --pods "$1" \
-        --server "https://127.0.0.1:$CACHE_APISERVER" source &
-    PIDS+=("$!")
-    CACHE_CLUSTER_PIDS=("$!")
-    wait_ready "$CACHE_DIR" $CACHE_APISERVER
-    # The scripted source cannot respond to the probe of a client CA.
-    CACHE_IS_SCRIPTED=1 cache_start_gateway
-    measured=$(cache_load --cached --pid "$CACHE_GATEWAY_PID" --pods "$1" --case "$1 scripted pods" nodes)
-    jq -c --argjson feed "$(cache_status)" '. + {objects: $feed.objects, object_bytes: $feed.objectBytes,
-        held_bytes: $feed.heldBytes, peak_per_object_byte: (.peak_mib * 1048576 / $feed.objectBytes)}' <<<"$measured" | tee -a "$ROWS"
-}
-
 # cache_stop FIRST: kills the processes from PIDS[FIRST] on. An apiserver with watches is slow to stop.
 cache_stop() {
     local pid
@@ -306,10 +288,8 @@ bench_cache() {
     [[ $CACHE_GROUPS != *barrier* ]] || cache_compared cache_barrier barrier
     [[ $CACHE_GROUPS != *limits* ]] || cache_compared cache_limits "small consistent" "memory under"
     if [[ $CACHE_GROUPS == *maximum* ]]; then
-        ulimit -Sn "$(ulimit -Hn)"
         for pods in ${MAXIMUM_PODS:-15000 150000}; do
-            cache_maximum "$pods"
-            cache_stop "$first"
+            SLUICE=$SLUICE "$HERE/fleet/pods.py" nodes --encoding json --pods "$pods" --rounds "$ROUNDS"
         done
     fi
 }

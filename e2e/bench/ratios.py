@@ -81,7 +81,6 @@ CACHE_LIMITS = [
     ("cache memory", "held_per_object_byte", "x the objects' bytes, as reported", 1.5),
     ("small consistent LIST", "added_ms", "ms above direct at the median", 5),
     ("memory under pressure", "grown_per_limit", "x memoryLimit, by peak RSS", 1.5),
-    ("150000 scripted pods", "peak_per_object_byte", "x the objects' bytes, by peak RSS", 1.5),
     ("stalled LIST", "kib_each", "KiB each", 256),
     ("idle watcher", "kib_each", "KiB each", 8),
 ]
@@ -216,10 +215,6 @@ def cache_limits() -> None:
         if (found := median(case, "sluice", field)) is not None:
             verdict = cache_verdict(case, "over" if found > most else "ok")
             lines.append(f"{case:<24}{found:>9.2f} {unit:<36}at most {most}: {verdict}")
-    for (case, _), (found, *_) in rows.items():
-        if case.endswith("scripted pods"):
-            lines.append(f"{case:<24}{found['load_s']:>9.2f} s to load {found['object_bytes'] >> 20} MiB; "
-                         f"peak RSS {found['peak_mib']:.0f} MiB with {found['ops']} nodes, {found['updated_peak_mib']:.0f} after an update for each")
     sizes = [case for case, who in rows if case.startswith("cache at ") and who == "sluice"]
     costs = [median(case, "sluice", CPU) * 1000 / median(case, "sluice", "bytes") for case in sizes]
     for case, cost in zip(sizes, costs):

@@ -3,13 +3,13 @@
 #
 # usage: run.sh [headline|production|fleet|capacity|large|large-store|failover|kubemark|store|replicas|lists|apiserver|cache|automatic|daemonset|informers|churn|commands|rates|aging|overload|observe|guards|bin|profiles|writes|gateway]...   default: PART, or all but headline, production, capacity, large, large-store and failover; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
-#   run.sh requests search storms memory peaks crds  more parts, which run only if named; see README.md, storms/README.md and fleet/README.md
+#   run.sh requests search pods storms memory peaks crds  more parts, which run only if named; see README.md, storms/README.md and fleet/README.md
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
 #   NEW_CONNECTIONS=0 run.sh gateway    without the slow row of new connections
 #   DIRECT=0 run.sh gateway             without the row that has no proxy; also for cache
 #   SLUICE=/path/to/sluice run.sh       a binary built already
-#   BASELINE=/old/sluice run.sh writes  beside another binary; also for gateway, cache, requests and large
+#   BASELINE=/old/sluice run.sh writes  beside another binary; also for gateway, cache, requests, pods and large
 #   ROUNDS_MAX=20                       with BASELINE, the rounds that a noisy row may get
 #
 # Peers and Sluice take turns within a round. Except in apiserver.sh and cache.sh, the server under test has
@@ -222,6 +222,7 @@ declare -A FLEET_PARTS=(
     [commands]="commands.py --rounds $ROUNDS"
     [rates]="rates.py --rounds $ROUNDS"
     [aging]="aging.py ${AGING:-}"
+    [pods]="pods.py --rounds $ROUNDS ${SCRIPTED:-}"
     [kubemark]=hollow_nodes.py
     [crds]="crds.py --rounds $ROUNDS ${CRDS:-}"
     [storms]="../storms/run.py --rounds $ROUNDS ${STORMS:-}"
@@ -246,7 +247,7 @@ run_fleet_part() {
 : >"$ROWS"
 [ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache automatic daemonset informers churn commands rates aging overload observe guards bin profiles writes gateway}
 for part in "$@"; do
-    [[ -v FLEET_PARTS[$part] ]] || declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use headline, requests, search, storms, memory, peaks, crds, production, fleet, capacity, large, large-store, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, churn, commands, rates, aging, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
+    [[ -v FLEET_PARTS[$part] ]] || declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use headline, requests, search, pods, storms, memory, peaks, crds, production, fleet, capacity, large, large-store, failover, kubemark, store, replicas, lists, apiserver, cache, automatic, daemonset, informers, churn, commands, rates, aging, overload, observe, guards, bin, profiles, writes or gateway"; exit 2; }
 done
 for part in "$@"; do
     if [[ -v FLEET_PARTS[$part] ]]; then run_fleet_part "$part"; else "bench_$part"; fi

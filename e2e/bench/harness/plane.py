@@ -66,7 +66,9 @@ def part(name: str) -> str:
 
 
 def build_load(name: str, directory: Path) -> None:
-    subprocess.run(["go", "build", "-o", directory / name, "."], cwd=LOAD_PROGRAMS / name, check=True)
+    """With the flags of the parts, so that it reuses the packages that were compiled for those."""
+    subprocess.run(["go", "build", "-trimpath", "-gcflags=all=-dwarf=false", "-o", directory / name, "."], cwd=LOAD_PROGRAMS / name,
+                   env={**os.environ, "CGO_ENABLED": "0"}, check=True)
 
 
 def until(what: str, check: Callable[[], object], seconds: float, every: float = 0.1) -> None:

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"net"
@@ -13,8 +14,9 @@ import (
 )
 
 const (
-	jsonType   = "application/json"
-	mergePatch = "application/merge-patch+json"
+	jsonType     = "application/json"
+	protobufType = "application/vnd.kubernetes.protobuf"
+	mergePatch   = "application/merge-patch+json"
 )
 
 // streamWindow is the HTTP/2 window of new connections' streams; 0 is Go's default.
@@ -74,7 +76,10 @@ func open(ctx context.Context, c *http.Client, url string) (*http.Response, erro
 		fail(err)
 	}
 	if *protobuf {
-		req.Header.Set("Accept", "application/vnd.kubernetes.protobuf")
+		req.Header.Set("Accept", protobufType)
+	}
+	if *metadata {
+		req.Header.Set("Accept", cmp.Or(req.Header.Get("Accept"), jsonType)+";as=PartialObjectMetadataList;g=meta.k8s.io;v=v1")
 	}
 	if *gzipped {
 		req.Header.Set("Accept-Encoding", "gzip")

@@ -20,6 +20,10 @@ var (
 	recovery  = flag.Bool("recovery", false, "storm: measure how soon lists are fast again")
 	etcd      = flag.String("etcd", "", "fill: plain HTTP URL of the apiserver's etcd, to write copies of one pod to")
 	protobuf  = flag.Bool("protobuf", false, "read protobuf instead of JSON")
+	metadata  = flag.Bool("metadata", false, "get: read only the metadata of a list's objects")
+	unrelated = flag.Bool("unrelated", false, "source: serve ConfigMaps with random contents instead of pods")
+	podsFile  = flag.String("pods-file", "", "source: serve the pods of this JSON list")
+	nodeSize  = flag.Int("pods-per-node", 30, "source, nodes: the scripted pods of each node")
 	gzipped   = flag.Bool("gzip", false, "accept gzip; only streams decompresses the responses")
 	cached    = flag.Bool("cached", false, "wait for Sluice's cache to serve --path, then count the reads that it forwards")
 	afterPut  = flag.Bool("after-write", false, "barrier, consistent: update an object before each read")
@@ -27,7 +31,7 @@ var (
 	every     = flag.Duration("every", 0, "consistent: time between the starts of two reads (default: back to back)")
 	others    = flag.String("also", "", "more processes whose CPU time counts, as PID,PID")
 	pid       = flag.Int("pid", 0, "process whose CPU time and memory are reported")
-	path      = flag.String("path", "/api/v1/pods", "what is read or watched, with its query")
+	path      = flag.String("path", "/api/v1/pods", "what is read or watched, with its query; in get, {pod} is the path of any scripted pod")
 	clients   = flag.Int("clients", 4, "concurrent readers or watchers")
 	conns     = flag.Int("connections", 0, "connections that they share (default: one each)")
 	seconds   = flag.Float64("seconds", 8, "length of the run")
@@ -46,15 +50,16 @@ func main() {
 		"fill": fill, "get": get, "watch": watch, "barrier": barrier, "compare": compare, "consistent": consistent,
 		"hold": hold, "squeeze": squeeze, "warm": warm, "storm": storm, "probes": probes,
 		"agents": agents, "burst": burst, "source": source, "nodes": nodes, "daemonset": daemonSet, "streams": streams,
+		"events": events, "deploy": deploy,
 	}
 	if flag.NArg() != 1 || modes[flag.Arg(0)] == nil {
-		fail("usage: read-load [flags] fill|get|watch|barrier|compare|consistent|hold|squeeze|warm|storm|agents|burst|source|nodes|daemonset|streams")
+		fail("usage: read-load [flags] fill|get|watch|barrier|compare|consistent|hold|squeeze|warm|storm|agents|burst|source|nodes|events|deploy|daemonset|streams")
 	}
 	if *server == "" || *caFile == "" || *pair == "" {
 		fail("--server, --ca and --client are required")
 	}
-	if *clients < 1 || *pods < 1 || *objects < 1 || *perSecond < 1 || *conns < 0 {
-		fail("--clients, --connections, --pods, --objects and --rate must be positive")
+	if *clients < 1 || *pods < 1 || *objects < 1 || *perSecond < 1 || *conns < 0 || *nodeSize < 1 {
+		fail("--clients, --connections, --pods, --pods-per-node, --objects and --rate must be positive")
 	}
 	if *writeTo == "" {
 		*writeTo = *server

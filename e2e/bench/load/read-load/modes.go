@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"math/rand/v2"
 	"net/http"
 	"strconv"
 	"strings"
@@ -36,8 +37,15 @@ func inTurns(n, limit int, work func(i int)) {
 // get requests --path from every client in a closed loop.
 func get() {
 	readers := pool(*conns)
+	urls := []string{*server + *path}
+	if query, isScripted := strings.CutPrefix(*path, "{pod}"); isScripted {
+		urls = nil
+		for _, pod := range scriptedPaths() {
+			urls = append(urls, *server+pod+query)
+		}
+	}
 	// The cache forwards a lone consistent read on purpose, so only one with a version shows that it has loaded.
-	versioned := *server + *path
+	versioned := urls[0]
 	if !strings.Contains(*path, "resourceVersion=") {
 		versioned = withQuery("resourceVersion=0")
 	}
@@ -48,7 +56,7 @@ func get() {
 	parallel(*clients, func(w int) {
 		for time.Since(m.began) < runLength() {
 			began := time.Now()
-			n, ok := read(readers[w%len(readers)], *server+*path)
+			n, ok := read(readers[w%len(readers)], urls[rand.IntN(len(urls))])
 			if !ok {
 				failed.Add(1)
 				time.Sleep(100 * time.Millisecond)

@@ -2,75 +2,59 @@ package main
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
+	"encoding/binary"
 	"fmt"
 	"io"
 	"net/http"
 	"strconv"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+
+	"sluice.local/load/workloads"
 )
 
 const (
-	// Kubernetes supports 150,000 pods on 5,000 nodes.
-	scriptedPodsPerNode = 30
-	// Sizes vary around 10 kB, so that the result depends on no single size class of the allocator.
-	scriptedBytesMin    = 8000
-	scriptedBytesSpread = 4001
-	podType             = `"kind":"Pod","apiVersion":"v1",`
+	// A watch looks for new events so often.
+	eventPollInterval = 2 * time.Millisecond
+	// A list without a limit gets pages too, so that a forwarded one cannot fill the memory.
+	pageItemsMax = 10_000
+	// A feed's probes list this namespace, in which they find nothing.
+	probedNamespace = "default"
 )
 
-var scriptedSetting = `{"name":"SETTING","value":"` + strings.Repeat("x", 20) + `"},`
-
-func scriptedNodes() int { return max(*pods/scriptedPodsPerNode, 1) }
-
-// Keys sort by i, as a list must. There are 3,000 pods in a namespace and 30 in an application.
-func scriptedPodPath(i int) string {
-	return fmt.Sprintf("/api/v1/namespaces/team-%03d/pods/%s", i/3000, podName(i))
+// scriptServer serves a script up to the event that its clients have asked for.
+type scriptServer struct {
+	script
+	happened atomic.Int64
 }
 
-// scriptedPod is pod i as JSON. Items of a list have no typeFields.
-func scriptedPod(i, version int, typeFields string) string {
-	head := fmt.Sprintf(`"metadata":{"name":%q,"namespace":"team-%03d","uid":"00000000-0000-4000-8000-%012d","resourceVersion":"%d",`+
-		`"labels":{"app.kubernetes.io/instance":"release-%[5]d","app.kubernetes.io/name":"app-%[5]d","pod-template-hash":"%010[5]d",`+
-		`"statefulset.kubernetes.io/pod-name":%[1]q,"tier":"web"}},"spec":{"nodeName":"node-%[6]d","containers":[{"name":"main","env":[`,
-		podName(i), i/3000, i, version, i/30, i%scriptedNodes())
-	const tail = `{"name":"LAST"}]}]},"status":{"phase":"Running"}}`
-	size := scriptedBytesMin + i*7919%scriptedBytesSpread
-	return "{" + typeFields + head + strings.Repeat(scriptedSetting, (size-len(head))/len(scriptedSetting)) + tail
-}
-
-// script is the history of the scripted pods. Version i+1 creates pod i, and later ones update pods.
-type script struct {
-	mu      sync.Mutex
-	updates []int
-}
-
-func (s *script) updatedPods() []int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.updates
-}
-
-// source stands in for an apiserver with more pods than a real one could hold on this machine.
+// source stands in for an apiserver with more objects than a real one could hold on this machine.
 // It serves only what a feed needs, and allows every caller.
 func source() {
-	var s script
+	s := &scriptServer{script: chosenScript()}
 	for pattern, body := range map[string]string{
 		"/readyz": "ok", "/livez": "ok", "/healthz": "ok", "/api/v1/namespaces/default": "{}",
 		"/version": `{"major":"1","minor":"36"}`,
-		"/api/v1":  `{"resources":[{"name":"pods","kind":"Pod","namespaced":true,"verbs":["get","list","watch"]}]}`,
+		"/api/v1":  fmt.Sprintf(`{"resources":[{"name":%q,"kind":%q,"namespaced":true,"verbs":["get","list","watch"]}]}`, s.resource, s.kind),
 
 		"/apis/authorization.k8s.io/v1/subjectaccessreviews": `{"status":{"allowed":true}}`,
 	} {
-		http.HandleFunc(pattern, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, body) })
+		http.HandleFunc(pattern, func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", jsonType)
+			io.WriteString(w, body)
+		})
 	}
-	http.HandleFunc("/api/v1/namespaces/{namespace}/pods/{name}", s.servePod)
-	http.HandleFunc("/api/v1/namespaces/default/pods", func(w http.ResponseWriter, _ *http.Request) {
-		fmt.Fprintf(w, `{"kind":"PodList","apiVersion":"v1","metadata":{"resourceVersion":"%d"},"items":[]}`, *pods+len(s.updatedPods()))
+	http.HandleFunc("POST /advance", s.advance)
+	http.HandleFunc("/api/v1/namespaces/"+probedNamespace+"/"+s.resource, func(w http.ResponseWriter, r *http.Request) {
+		s.writeList(w, r, metav1.ListMeta{ResourceVersion: strconv.Itoa(s.versionAfter(int(s.happened.Load())))}, 0, 0)
 	})
-	http.HandleFunc("/api/v1/pods", func(w http.ResponseWriter, r *http.Request) {
+	http.HandleFunc("/api/v1/"+s.resource, func(w http.ResponseWriter, r *http.Request) {
 		switch query := r.URL.Query(); {
 		case query.Has("fieldSelector"):
 			http.Error(w, "the scripted source has no selectors", http.StatusBadRequest)
@@ -80,11 +64,7 @@ func source() {
 			s.servePage(w, r)
 		}
 	})
-	fail(http.ListenAndServeTLS(strings.TrimPrefix(*server, "https://"), *pair+".crt", *pair+".key",
-		http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			w.Header().Set("Content-Type", jsonType)
-			http.DefaultServeMux.ServeHTTP(w, r)
-		})))
+	fail(http.ListenAndServeTLS(strings.TrimPrefix(*server, "https://"), *pair+".crt", *pair+".key", nil))
 }
 
 // number is 0 for an absent parameter.
@@ -93,44 +73,84 @@ func number(text string) int {
 	return n
 }
 
-func (s *script) servePod(w http.ResponseWriter, r *http.Request) {
-	i := number(strings.TrimPrefix(r.PathValue("name"), "pod-"))
-	version := i + 1
-	if r.Method == "PATCH" {
-		s.mu.Lock()
-		s.updates = append(s.updates, i)
-		version = *pods + len(s.updates)
-		s.mu.Unlock()
+// advance lets more events happen, and responds with the resource version after them.
+func (s *scriptServer) advance(w http.ResponseWriter, r *http.Request) {
+	events := number(r.FormValue("events"))
+	if events < 0 || (events > 0 && s.event == nil) || s.versionAfter(int(s.happened.Load())+events) > workloads.LastVersion {
+		http.Error(w, "the script does not have so many events", http.StatusBadRequest)
+		return
 	}
-	io.WriteString(w, scriptedPod(i, version, podType))
+	fmt.Fprint(w, s.versionAfter(int(s.happened.Add(int64(events)))))
 }
 
-// servePage lists the pods as they were before any update.
-func (s *script) servePage(w http.ResponseWriter, r *http.Request) {
-	first := number(r.FormValue("continue"))
-	end := min(first+cmp.Or(number(r.FormValue("limit")), *pods), *pods)
-	out := bufio.NewWriterSize(w, 256<<10)
-	defer out.Flush()
-	fmt.Fprintf(out, `{"kind":"PodList","apiVersion":"v1","metadata":{"resourceVersion":"%d"`, *pods)
-	if end < *pods {
-		fmt.Fprintf(out, `,"continue":"%d","remainingItemCount":%d`, end, *pods-end)
+// negotiate also sets the response's type.
+func negotiate(w http.ResponseWriter, r *http.Request, protobufSuffix string) workloads.Encoding {
+	if strings.HasPrefix(r.Header.Get("Accept"), protobufType) {
+		w.Header().Set("Content-Type", protobufType+protobufSuffix)
+		return workloads.Protobuf
 	}
-	out.WriteString(`},"items":[`)
+	w.Header().Set("Content-Type", jsonType)
+	return workloads.JSON
+}
+
+// servePage lists the objects as they were before any event.
+func (s *scriptServer) servePage(w http.ResponseWriter, r *http.Request) {
+	first := min(max(number(r.FormValue("continue")), 0), s.count)
+	end := min(first+min(cmp.Or(max(number(r.FormValue("limit")), 0), pageItemsMax), pageItemsMax), s.count)
+	metadata := metav1.ListMeta{ResourceVersion: strconv.Itoa(s.versionAfter(0))}
+	if end < s.count {
+		metadata.Continue, metadata.RemainingItemCount = strconv.Itoa(end), new(int64(s.count-end))
+	}
+	s.writeList(w, r, metadata, first, end)
+}
+
+func (s *scriptServer) writeList(w http.ResponseWriter, r *http.Request, metadata metav1.ListMeta, first, end int) {
+	encoding := negotiate(w, r, "")
+	var items [][]byte
 	for i := first; i < end; i++ {
-		if i > first {
-			out.WriteByte(',')
-		}
-		out.WriteString(scriptedPod(i, i+1, ""))
+		items = append(items, s.item(nil, encoding, i))
 	}
-	out.WriteString("]}\n")
+	if encoding == workloads.JSON {
+		fmt.Fprintf(w, `{"kind":"%sList","apiVersion":"v1","metadata":%s,"items":[`, s.kind, workloads.Encode(&metadata, encoding))
+		w.Write(bytes.Join(items, []byte(",")))
+		io.WriteString(w, "]}\n")
+		return
+	}
+	fields := [][]byte{fieldHeader(1, metadata.Size()), workloads.Encode(&metadata, encoding)}
+	for _, item := range items {
+		fields = append(fields, fieldHeader(2, len(item)), item)
+	}
+	w.Write(envelope(s.kind+"List", bytes.Join(fields, nil)))
 }
 
-func (s *script) serveWatch(w http.ResponseWriter, r *http.Request) {
-	sent := max(number(r.FormValue("resourceVersion"))-*pods, 0)
-	for ; r.Context().Err() == nil; time.Sleep(20 * time.Millisecond) {
-		for updated := s.updatedPods(); sent < len(updated); sent++ {
-			fmt.Fprintf(w, `{"type":"MODIFIED","object":%s}`+"\n", scriptedPod(updated[sent], *pods+sent+1, podType))
+// fieldHeader begins a protobuf field that has a length.
+func fieldHeader(field byte, length int) []byte {
+	return binary.AppendUvarint([]byte{field<<3 | 2}, uint64(length))
+}
+
+func envelope(kind string, message []byte) []byte {
+	unknown := runtime.Unknown{TypeMeta: runtime.TypeMeta{APIVersion: "v1", Kind: kind}, Raw: message}
+	return append([]byte("k8s\x00"), workloads.Encode(&unknown, workloads.Protobuf)...)
+}
+
+func (s *scriptServer) serveWatch(w http.ResponseWriter, r *http.Request) {
+	encoding := negotiate(w, r, ";stream=watch")
+	out := bufio.NewWriterSize(w, 256<<10)
+	sent := max(number(r.FormValue("resourceVersion"))-s.versionAfter(0), 0)
+	var item []byte
+	for ; r.Context().Err() == nil; time.Sleep(eventPollInterval) {
+		for ; sent < int(s.happened.Load()); sent++ {
+			var eventType string
+			eventType, item = s.event(item[:0], encoding, sent)
+			if encoding == workloads.JSON {
+				fmt.Fprintf(out, `{"type":%q,"object":{"kind":%q,"apiVersion":"v1",%s}`+"\n", eventType, s.kind, item[1:])
+				continue
+			}
+			event := workloads.Encode(&metav1.WatchEvent{Type: eventType, Object: runtime.RawExtension{Raw: envelope(s.kind, item)}}, encoding)
+			out.Write(binary.BigEndian.AppendUint32(nil, uint32(len(event))))
+			out.Write(event)
 		}
+		out.Flush()
 		w.(http.Flusher).Flush()
 	}
 }

@@ -48,7 +48,7 @@ func streams() {
 				fail(err)
 			}
 		}
-		if listed := countInitialEvents(bufio.NewReaderSize(body, 1<<20)); listed != *pods {
+		if listed := readInitialEvents(bufio.NewReaderSize(body, 1<<20), func([]byte) {}); listed != *pods {
 			fail(*path, "listed", listed, "objects instead of", *pods)
 		}
 	})
@@ -72,7 +72,8 @@ func openStream(reader *http.Client) (*http.Response, error) {
 	}
 }
 
-func countInitialEvents(events *bufio.Reader) int {
+// readInitialEvents returns their number.
+func readInitialEvents(events *bufio.Reader, receive func(event []byte)) int {
 	for count := 0; ; count++ {
 		event, err := nextEvent(events)
 		if err != nil {
@@ -81,12 +82,13 @@ func countInitialEvents(events *bufio.Reader) int {
 		if bytes.Contains(event, initialEventsEnd) {
 			return count
 		}
+		receive(event)
 	}
 }
 
 func nextEvent(events *bufio.Reader) ([]byte, error) {
 	if !*protobuf {
-		return events.ReadSlice('\n')
+		return events.ReadBytes('\n')
 	}
 	var length uint32
 	if err := binary.Read(events, binary.BigEndian, &length); err != nil {
