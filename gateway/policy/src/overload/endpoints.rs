@@ -21,7 +21,7 @@ pub(super) struct Holding {
 }
 
 /// The seats in use in one lane, and the parts that count against each class's reserve.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 struct Seats {
     all: u64,
     singles: u64,
@@ -254,6 +254,23 @@ impl Endpoints {
         if let Some(endpoint) = self.get(id) {
             let seats = endpoint.in_use.get_mut(holding.lane);
             seats.update(holding, |sum| *sum = sum.saturating_sub(holding.seats));
+        }
+    }
+}
+
+#[cfg(test)]
+impl Endpoints {
+    /// Checks each sum of seats against what the running requests hold, by their endpoint.
+    pub(super) fn assert_held(&self, holdings: &[(u64, Holding)]) {
+        for endpoint in &self.all {
+            let mut expected = ByLane::<Seats>::default();
+            for (_, holding) in holdings.iter().filter(|(id, _)| *id == endpoint.id) {
+                let seats = expected.get_mut(holding.lane);
+                seats.update(*holding, |sum| *sum += holding.seats);
+            }
+            for lane in Lane::ALL {
+                assert_eq!(endpoint.in_use.get(lane), expected.get(lane));
+            }
         }
     }
 }

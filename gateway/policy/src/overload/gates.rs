@@ -23,7 +23,7 @@ const IDLE_LISTS_MAX: usize = 13;
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     pub(super) queue: FairQueue,
-    /// Those that have passed and not ended.
+    /// Those that have passed and not ended. The pool's `insert` and `remove` count them.
     pub(super) trials: usize,
     /// The part of `trials` that only waited at the last tick.
     pub(super) idle_trials: usize,
@@ -32,26 +32,25 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    /// Counts another trial, if there is room for it.
+    /// Whether another trial may begin.
     ///
     /// A trial that only waits, as for a webhook, makes room for more. The gate therefore opens
     /// within seconds, but not at once, in case the apiserver was only slow to begin.
-    pub(super) fn begin_trial(&mut self, is_list: bool, endpoints: usize) -> bool {
+    pub(super) fn has_room(&self, is_list: bool, endpoints: usize) -> bool {
         let idle = self.idle_trials.min(self.trials);
         let width = if is_list {
             LIST_TRIALS * endpoints + idle.min(IDLE_LISTS_MAX * endpoints)
         } else {
             OBJECT_TRIALS * endpoints + 2 * idle
         };
-        let has_room = self.trials < width + self.widening;
-        self.trials += usize::from(has_room);
-        has_room
+        self.trials < width + self.widening
     }
 
     /// Lets two trials follow one that is about to end, and was harmless but priced no others. Room
     /// that is not used shrinks again, or a trickle would open the gate for the next storm.
-    pub(super) fn widen(&mut self) {
-        self.widening = self.trials.min(self.widening + 1);
+    /// `trials` includes the one that ends.
+    pub(super) fn widen(&mut self, trials: usize) {
+        self.widening = trials.min(self.widening + 1);
     }
 
     pub(super) fn is_unused(&self) -> bool {

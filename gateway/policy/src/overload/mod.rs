@@ -4,8 +4,9 @@
 //! object (`sizes`); few start while that is unknown (`gates`). Each endpoint has a limit of seats (`limit`) that follows the latency
 //! of the gateway's own trivial requests (`probes`) and the speed of large lists (`transfers`). A
 //! request that only waits at an apiserver gives its seats back (`activity`). Requests beyond the
-//! limits wait by lane and fairly between clients (`queue`), for a bounded time. `pool` holds that
-//! state under one lock. `etcd` protects the database's space, and `memory` the apiservers' memory.
+//! limits wait by lane and fairly between clients (`queue`), for a bounded time and a known
+//! reason (`wait_reason`). `pool` holds that state under one lock.
+//! `etcd` protects the database's space, and `memory` the apiservers' memory.
 
 mod activity;
 mod aggregated;
@@ -28,6 +29,7 @@ mod queue;
 mod sizes;
 mod status;
 mod transfers;
+mod wait_reason;
 
 #[cfg(test)]
 mod tests;
@@ -46,7 +48,7 @@ use sluice_core::mode::Mode;
 use sluice_core::priority::{Lane, is_administrator, is_control_plane};
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
-use sluice_core::status::{Refusal, Stage};
+use sluice_core::status::Refusal;
 use tokio::sync::Notify;
 
 use crate::matching::terms::Terms;
@@ -65,7 +67,8 @@ use sizes::ObjectQuery;
 pub use sizes::Payload;
 pub(crate) use sluice_core::cost::ListCost;
 pub use sluice_core::cost::{CostModel, Price};
-pub use status::{ClientStatus, EndpointStatus, LaneStatus, NamespaceStatus, Status};
+pub use status::{ClientStatus, EndpointStatus, LaneStatus, NamespaceStatus, Status, WaitStatus};
+pub use wait_reason::{LastReason, WaitReason};
 
 /// How often [`Overload::tick`] has to be called while the apiservers are [busy](Overload::busy).
 pub const TICK: Duration = Duration::from_millis(100);
@@ -247,7 +250,16 @@ impl Entry {
     /// Whether the request has to wait.
     #[must_use]
     pub fn is_queued(&self) -> bool {
-        matches!(self.joined, Joined::Waiting(_))
+        matches!(self.joined, Joined::Waiting(..))
+    }
+
+    /// Why the request has to wait, if it does.
+    #[must_use]
+    pub fn reason(&self) -> Option<&LastReason> {
+        match &self.joined {
+            Joined::Waiting(_, reason) => Some(reason),
+            Joined::Running | Joined::WouldWait(_) => None,
+        }
     }
 
     /// Set if it would have to wait, but the policy only observes.
@@ -255,7 +267,7 @@ impl Entry {
     pub fn would_queue(&self) -> Option<&WouldQueue> {
         match &self.joined {
             Joined::WouldWait(would_queue) => Some(would_queue),
-            Joined::Running | Joined::Waiting(_) => None,
+            Joined::Running | Joined::Waiting(..) => None,
         }
     }
 }
@@ -406,7 +418,7 @@ impl Overload {
         }
         match ObjectQuery::of(info, payload, lane == Lane::Critical, &self.hasher) {
             Some(query) => (Estimate::Object { query }, query.resource),
-            None => (Estimate::Fixed(1), 0),
+            None => (Estimate::OneSeat, 0),
         }
     }
 
@@ -416,7 +428,7 @@ impl Overload {
     /// 429 with `Retry-After` when the request is shed or has waited for `max_wait`.
     pub async fn wait(&self, entry: Entry) -> Result<Permit, Refusal> {
         let Entry { mut permit, joined } = entry;
-        let (Joined::Waiting(woken), Some(id)) = (joined, permit.id) else {
+        let (Joined::Waiting(woken, reason), Some(id)) = (joined, permit.id) else {
             return Ok(permit);
         };
         let settings = self.settings();
@@ -429,7 +441,8 @@ impl Overload {
         if !pool.claim(id, now) {
             let backlog = pool.backlog();
             drop(pool);
-            return Err(rejection(&settings.name, backlog, self.hasher.hash_one(id)));
+            let noise = self.hasher.hash_one(id);
+            return Err(reason.get().rejection(&settings.name, backlog, noise));
         }
         let preferred = pool.preference(id);
         drop(pool);
@@ -558,19 +571,4 @@ fn ranks(user: &UserInfo, source: IpAddr) -> Ranks {
         client: hasher.hash_one(&user.name),
         source: hasher.hash_one((&user.name, source)),
     }
-}
-
-/// 429, because a 5xx at the start of a watch makes an informer list again.
-fn rejection(policy: &str, backlog: Duration, noise: u64) -> Refusal {
-    let message = format!(
-        "the apiservers are overloaded and OverloadPolicy {policy} has shed this request; retry later, and prefer watches, selectors and paged lists"
-    );
-    let longest = backlog.as_secs().clamp(2, RETRY_AFTER_MAX);
-    // The delay is spread over the upper half of that time, so that clients which were shed
-    // together do not return together.
-    let seconds = longest - noise % (longest / 2 + 1);
-    let mut refusal =
-        Refusal::too_many_requests(Stage::Limit, message, u32::try_from(seconds).ok());
-    refusal.rule = Some(format!("overload/{policy}"));
-    refusal
 }

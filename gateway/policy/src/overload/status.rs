@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use sluice_core::identity::{UserInfo, service_account};
 use sluice_core::priority::{Lane, is_control_plane};
 
-use super::{EtcdStatus, MemoryStatus, Overload};
+use super::wait_reason::WaitCounts;
+use super::{EtcdStatus, MemoryStatus, Overload, WaitReason};
 
 /// Enough to see who causes an overload.
 pub(super) const CLIENTS_SHOWN: usize = 10;
@@ -33,6 +34,9 @@ pub struct Status {
     pub endpoints: Vec<EndpointStatus>,
     /// The lanes, highest first.
     pub lanes: Vec<LaneStatus>,
+    /// The waits by their last reason. Writes that are held back count in `etcd` and `memory`.
+    #[serde(default)]
+    pub waits: Vec<WaitStatus>,
     /// The clients that ask for the most seats now.
     pub clients: Vec<ClientStatus>,
     /// The seats that all requests hold or wait for now.
@@ -95,6 +99,30 @@ pub struct LaneStatus {
     pub would_reject: u64,
 }
 
+/// The requests whose last reason to wait is the same.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "OverloadWait")]
+pub struct WaitStatus {
+    /// The reason, such as `limit` or `unknown-size`.
+    pub reason: String,
+    /// Requests that wait for it now.
+    pub waiting: u64,
+    /// Requests sent on after their wait so far.
+    pub admitted: u64,
+    /// Requests rejected so far.
+    pub rejected: u64,
+    /// Requests whose client left, or that the cache served meanwhile.
+    pub cancelled: u64,
+}
+
+impl WaitStatus {
+    fn add(&mut self, counts: WaitCounts) {
+        self.admitted += counts.admitted;
+        self.rejected += counts.rejected;
+        self.cancelled += counts.cancelled;
+    }
+}
+
 /// The demand of one client.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "OverloadClient")]
@@ -150,6 +178,25 @@ struct FlowLoad {
 }
 
 impl Overload {
+    /// A row for every reason, so that each metric has its series before the first wait.
+    fn waits(&self) -> Vec<WaitStatus> {
+        let mut rows: HashMap<WaitReason, WaitStatus> = HashMap::default();
+        for (_, pool) in self.pools() {
+            let pool = pool.lock();
+            for reason in pool.reasons() {
+                rows.entry(reason).or_default().waiting += 1;
+            }
+            for (reason, counts) in &pool.waits {
+                rows.entry(*reason).or_default().add(*counts);
+            }
+        }
+        let row = |reason: &WaitReason| WaitStatus {
+            reason: reason.as_str().to_owned(),
+            ..rows.remove(reason).unwrap_or_default()
+        };
+        WaitReason::ALL.iter().map(row).collect()
+    }
+
     /// The current limits, queues and counters.
     #[must_use]
     pub fn status(&self, now: Instant) -> Status {
@@ -198,6 +245,8 @@ impl Overload {
                 waiting_requests: flow.waiting as u64,
             }));
         }
+        // This comes after the lanes, so that every request that they count as queued has a reason.
+        status.waits = self.waits();
         let demands = flows.iter().map(|flow| (&*flow.user, flow.demand));
         status.demand = demands.clone().map(|(_, demand)| demand).sum();
         status.namespaces = heaviest_namespaces(demands);

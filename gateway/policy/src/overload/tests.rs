@@ -6,6 +6,7 @@ mod first_watches;
 mod leases;
 mod objects;
 mod observing;
+mod reasons;
 mod reserve;
 mod slow_readers;
 mod trials;
@@ -15,6 +16,7 @@ use std::net::Ipv4Addr;
 use bytes::Bytes;
 use http::{Method, Response};
 use sluice_core::body::Body;
+use sluice_core::cost::BYTES_PER_UNIT;
 
 use super::body::Progress;
 use super::limit::{LIMIT_INITIAL, LIMIT_MIN};
@@ -38,6 +40,7 @@ fn user(name: &str, groups: &[&str]) -> Arc<UserInfo> {
 /// A pool with a clock that is moved by hand.
 struct Simulation {
     pool: Pool,
+    costs: Arc<CostModel>,
     now: Instant,
     urls: Vec<Arc<str>>,
     /// How long the probes of endpoint `a` take; `None` if they fail. Those of others are prompt.
@@ -47,6 +50,8 @@ struct Simulation {
     /// The endpoint that the requests are bound to.
     bound_to: Option<&'static str>,
     waiting: Vec<(u64, oneshot::Receiver<()>)>,
+    /// Of every request that has had to wait.
+    reasons: HashMap<u64, LastReason>,
 }
 
 impl Simulation {
@@ -54,12 +59,14 @@ impl Simulation {
         let now = clock::now();
         let mut simulation = Simulation {
             pool: Pool::new(MAX_WAIT, now),
+            costs: Arc::default(),
             now,
             urls: urls.iter().map(|it| Arc::from(*it)).collect(),
             latency: Some(PROMPT),
             resource: 0,
             bound_to: None,
             waiting: Vec::new(),
+            reasons: HashMap::default(),
         };
         simulation.pass(TICK);
         simulation
@@ -84,14 +91,32 @@ impl Simulation {
         }
     }
 
-    /// The request's id, and whether it started at once. A client's number is also its rank.
+    /// A list of `resource`. Those with the same `label` have the same size.
+    fn selected(&self, label: u64) -> Box<ListCost> {
+        let resource = self.resource;
+        let uri = format!("/apis/example.com/v1/kind{resource}s?labelSelector=label-{label}");
+        let info = request(Method::GET, &uri);
+        Box::new(self.costs.estimate("prod", &info, self.now).unwrap())
+    }
+
+    /// Sends a request of one seat, or else a list that has just been seen to have this cost.
     fn send(&mut self, client: u64, source: u64, lane: Lane, cost: u64) -> (u64, bool) {
+        if cost == 1 {
+            return self.join(client, source, lane, Estimate::OneSeat);
+        }
+        let list = self.selected(cost);
+        list.record((cost - 1) * BYTES_PER_UNIT, self.now);
+        self.join(client, source, lane, Estimate::List { list })
+    }
+
+    /// The request's id, and whether it started at once. A client's number is also its rank.
+    fn join(&mut self, client: u64, source: u64, lane: Lane, estimate: Estimate) -> (u64, bool) {
         let arrival = Arrival {
             user: &user("client", &[]),
             client,
             lane,
             fallback_lane: Lane::Workload,
-            estimate: Estimate::Fixed(cost),
+            estimate,
             bound_to: self.bound_to,
             resource: self.resource,
             is_exempt: false,
@@ -103,7 +128,8 @@ impl Simulation {
             .join(arrival, || Ranks { client, source }, self.now)
         {
             (id, Joined::Running) => (id, true),
-            (id, Joined::Waiting(woken)) => {
+            (id, Joined::Waiting(woken, reason)) => {
+                self.reasons.insert(id, reason);
                 self.waiting.push((id, woken));
                 (id, false)
             }
@@ -263,7 +289,7 @@ fn enter(overload: &Overload, uri: &str, now: Instant) -> Entry {
 
 fn has_started(entry: &mut Entry) -> bool {
     match &mut entry.joined {
-        Joined::Waiting(woken) => woken.try_recv() == Err(oneshot::error::TryRecvError::Closed),
+        Joined::Waiting(woken, _) => woken.try_recv() == Err(oneshot::error::TryRecvError::Closed),
         _ => true,
     }
 }

@@ -8,10 +8,12 @@ use tokio::sync::oneshot;
 use super::Pool;
 use super::leases::LeaseClient;
 use super::request::{Arrival, FlowKey, Joined, Ranks, Request, State, group_of};
+use super::room::Candidate;
 use crate::overload::SEATS_MAX;
 use crate::overload::class::Class;
 use crate::overload::observe::WouldQueue;
 use crate::overload::queue::Section;
+use crate::overload::wait_reason::{LastReason, WaitReason};
 
 /// Requests waiting in one lane. Each keeps its headers, some KiB.
 const LANE_QUEUE_MAX: usize = 10_000;
@@ -50,7 +52,7 @@ impl Pool {
         let can_wait = lane != Lane::Critical && !arrival.is_exempt;
         let gate = group_of(estimate.gate(arrival.resource), lane);
         let is_gated = can_wait && !quote.is_known;
-        let is_trial = is_gated && self.begin_trial(gate, estimate.is_list());
+        let is_trial = is_gated && self.has_room_for_trial(gate, estimate.is_list());
         if is_gated && !is_trial {
             section.class = Class::Unsized;
         }
@@ -60,11 +62,13 @@ impl Pool {
             section,
         };
         let can_be_held_back = can_wait && section.class == Class::LargeList;
-        // A request of unknown size whose gate is full waits even if there are free seats.
-        let is_held_back = section.class == Class::Unsized
-            || can_be_held_back
-                && self.holds_back_list(group_of(arrival.resource, lane), key.client);
-        let room = self.room_for(key, &arrival);
+        let room = self.room_for(Candidate {
+            key,
+            resource: arrival.resource,
+            can_be_held_back,
+            is_definition_write: estimate.is_definition_write(),
+            is_exempt: arrival.is_exempt,
+        });
         let request = |state| Request {
             key,
             resource: arrival.resource,
@@ -79,33 +83,62 @@ impl Pool {
             state,
             watches_one_object: arrival.watches_one_object,
         };
-        if let Some(endpoint) = room.filter(|_| !is_held_back) {
-            self.counts.get_mut(key.lane).admitted += 1;
-            self.insert(id, request(State::running(endpoint, now)), arrival.user);
-            return (id, Joined::Running);
-        }
-
-        // An observed request joins the queue too, so that the counts are those of an enforced
-        // policy. Its caller does not wait for it.
-        let observed = arrival.is_observed.then(WouldQueue::default);
-        let counts = self.counts.get_mut(key.lane);
-        counts.would_queue += u64::from(arrival.is_observed);
-        counts.queued += u64::from(!arrival.is_observed);
-        let (wake, woken) = oneshot::channel();
-        let state = State::Waiting {
-            ranks: ranks(),
-            _wake: wake,
-            observed: observed.clone(),
+        // A start overtakes no request unfairly. Each release starts whatever can start, so a request
+        // that still waits cannot use the seats that are free now. But the reserve goes to the
+        // waiting requests of the same flow first.
+        let reason = match room {
+            Ok(room) if room.is_from_reserve && self.waiting_in(key) > 0 => WaitReason::ClientQueue,
+            Ok(room) => {
+                self.counts.get_mut(key.lane).admitted += 1;
+                let state = State::running(room.endpoint, now);
+                self.insert(id, request(state), arrival.user);
+                return (id, Joined::Running);
+            }
+            Err(reason) => reason,
         };
+        let (state, joined) = self.begin_wait(lane, reason, ranks(), arrival.is_observed);
         self.insert(id, request(state), arrival.user);
+        if room.is_ok() {
+            // Its position may be the first of its flow.
+            self.start_waiting(now);
+        }
         self.shed(key, id, now);
-        let joined = observed.map_or(Joined::Waiting(woken), Joined::WouldWait);
         (id, joined)
     }
 
-    fn begin_trial(&mut self, gate: u64, is_list: bool) -> bool {
-        let gate = self.gates.entry(gate).or_default();
-        gate.begin_trial(is_list, self.endpoints.usable().count())
+    /// Counts a request that has to wait, and returns the pool's and the caller's part of it.
+    fn begin_wait(
+        &mut self,
+        lane: Lane,
+        reason: WaitReason,
+        ranks: Ranks,
+        is_observed: bool,
+    ) -> (State, Joined) {
+        // An observed request joins the queue too, so that the counts are those of an enforced
+        // policy. Its caller does not wait for it.
+        let observed = is_observed.then(WouldQueue::default);
+        let counts = self.counts.get_mut(lane);
+        counts.would_queue += u64::from(is_observed);
+        counts.queued += u64::from(!is_observed);
+        let (wake, woken) = oneshot::channel();
+        let reason = LastReason::new(reason);
+        let state = State::Waiting {
+            ranks,
+            reason: reason.clone(),
+            _wake: wake,
+            observed: observed.clone(),
+        };
+        let joined = observed.map_or(Joined::Waiting(woken, reason), Joined::WouldWait);
+        (state, joined)
+    }
+
+    fn has_room_for_trial(&self, gate: u64, is_list: bool) -> bool {
+        let gate = self.gates.get(&gate);
+        gate.is_none_or(|gate| gate.has_room(is_list, self.endpoints.usable().count()))
+    }
+
+    fn waiting_in(&self, key: FlowKey) -> usize {
+        self.flows.get(&key.id()).map_or(0, |flow| flow.waiting)
     }
 
     /// The lane that a request counts in. A critical request never waits, and any client can send
@@ -138,33 +171,12 @@ impl Pool {
         }
     }
 
-    /// The endpoint at which a request can start without waiting.
-    ///
-    /// This overtakes no request unfairly. Each release starts whatever can start, so a request that still
-    /// waits cannot use the seats that are free now.
-    fn room_for(&self, key: FlowKey, arrival: &Arrival<'_>) -> Option<u64> {
-        if arrival.is_exempt {
-            // The critical lane always has room. The request's seats still count in its own lane.
-            return self.endpoints.with_room(Lane::Critical, key.section);
-        }
-        let room = self.endpoints.with_room(key.lane, key.section);
-        room.or_else(|| {
-            let flow = key.id();
-            // A request must not take the reserve ahead of the waiting requests of its own flow.
-            let is_first = self.flows.get(&flow).is_none_or(|it| it.waiting == 0);
-            let resource = Some(arrival.resource);
-            let reserve = self.endpoints.with_reserve(key.lane, key.section, resource);
-            reserve.filter(|_| is_first && self.may_use_reserve(flow, key.section))
-        })
-    }
-
     /// Rejects what no longer fits now that request `id` has to wait.
     fn shed(&mut self, key: FlowKey, id: u64, now: Instant) {
-        let flow = key.id();
-        if self.flows.get(&flow).map_or(0, |it| it.waiting) > CLIENT_QUEUE_MAX {
+        if self.waiting_in(key) > CLIENT_QUEUE_MAX {
             // The flow loses the request that is last in its own order, which need not be the new
             // one.
-            let last = self.queues.get(key.lane).last_of(flow);
+            let last = self.queues.get(key.lane).last_of(key.id());
             self.reject(last.unwrap_or(id), now);
         } else if self.counts.get(key.lane).waiting > LANE_QUEUE_MAX {
             self.reject(id, now);

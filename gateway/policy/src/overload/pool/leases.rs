@@ -37,14 +37,14 @@ impl LeaseClient {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 struct Namespace {
     requests: usize,
     by_client: HashMap<u64, usize>,
 }
 
 /// The workloads' requests for Leases that run or wait, in any lane. Bounded by the pool's requests.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct LeaseRequests(HashMap<u64, Namespace>);
 
 impl LeaseRequests {

@@ -1,15 +1,20 @@
 //! The requests that run at, or wait for, one set of endpoints. Time is an argument throughout.
 //!
-//! A request arrives in `join`, waits for its turn in `turns`, and is followed in `running`. This
-//! file keeps the accounts: every change of a request's state is a [`Pool::remove`] and an
-//! [`Pool::insert`], so that its flow, its queue and its endpoint always agree.
+//! A request arrives in `join`, waits for its turn in `turns`, and is followed in `running`. `room`
+//! decides whether it can start. This file keeps the accounts: every change of a request's state is
+//! a [`Pool::remove`] and an [`Pool::insert`], so that its flow, its queue, its gate and its
+//! endpoint always agree.
 
 mod join;
 mod leases;
 mod request;
+mod room;
 mod running;
 mod slow_readers;
 mod turns;
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
@@ -26,6 +31,7 @@ use super::gates::Gates;
 use super::limit::LIMIT_MIN;
 use super::queue::FairQueue;
 use super::sizes::ObjectSizes;
+use super::wait_reason::{WaitCounts, WaitReason};
 use leases::LeaseRequests;
 pub(super) use request::{Arrival, Estimate, Joined, Ranks};
 use request::{Flow, Request, State};
@@ -54,6 +60,7 @@ pub(super) struct Pool {
     pub(super) endpoints: Endpoints,
     pub(super) flows: HashMap<u64, Flow>,
     pub(super) counts: ByLane<Counts>,
+    pub(super) waits: HashMap<WaitReason, WaitCounts>,
     pub(super) max_wait: Duration,
     requests: HashMap<u64, Request>,
     queues: ByLane<FairQueue>,
@@ -101,6 +108,7 @@ impl Pool {
             endpoints: Endpoints::new(now),
             flows: HashMap::default(),
             counts: ByLane::default(),
+            waits: HashMap::default(),
             max_wait,
             requests: HashMap::default(),
             queues: ByLane::default(),
@@ -122,7 +130,7 @@ impl Pool {
         }
     }
 
-    /// Adds a request to its flow, and to its endpoint or its queue.
+    /// Adds a request to its flow, to its endpoint or its queue, and to the trials of its gate.
     fn insert(&mut self, id: u64, request: Request, user: &Arc<UserInfo>) {
         let key = request.key;
         let flow_id = key.id();
@@ -156,6 +164,9 @@ impl Pool {
         if let Some(lease) = request.lease {
             self.leases.add(lease);
         }
+        if request.is_trial {
+            self.gates.entry(request.gate).or_default().trials += 1;
+        }
         self.requests.insert(id, request);
     }
 
@@ -164,6 +175,11 @@ impl Pool {
         let request = self.requests.remove(&id)?;
         if let Some(lease) = request.lease {
             self.leases.remove(lease);
+        }
+        if request.is_trial
+            && let Some(gate) = self.gates.get_mut(&request.gate)
+        {
+            gate.trials -= 1;
         }
         let flow_id = request.key.id();
         if let State::Waiting { ranks, .. } = request.state {
@@ -207,12 +223,6 @@ impl Pool {
         }
     }
 
-    /// Whether a large list has to wait even if there are free seats: too many of its group hang at
-    /// the apiservers, or its client reads too many slowly.
-    fn holds_back_list(&self, group: u64, client: u64) -> bool {
-        self.waiting_lists.is_full(group) || self.slow_readers.is_full(client)
-    }
-
     /// How long a request may stay in the queue.
     pub(super) fn max_wait_of(&self, id: u64) -> Duration {
         let request = self.requests.get(&id);
@@ -236,27 +246,31 @@ impl Pool {
     }
 
     fn reject(&mut self, id: u64, now: Instant) {
-        if let Some(request) = self.requests.get(&id) {
-            let counts = self.counts.get_mut(request.key.lane);
-            match request.observed() {
-                Some(observed) => {
-                    observed.shed();
-                    counts.would_reject += 1;
-                }
-                None => counts.rejected += 1,
+        let Some(request) = self.release(id, None, now) else {
+            return;
+        };
+        let counts = self.counts.get_mut(request.key.lane);
+        match request.observed() {
+            Some(observed) => {
+                observed.shed();
+                counts.would_reject += 1;
             }
+            None => counts.rejected += 1,
         }
-        self.finish(id, None, now);
+        self.count_wait(&request, |counts| counts.rejected += 1);
     }
 
     /// Removes a request in any state, and starts those that have room now. `cost` is what it really
     /// cost, if it was completed.
     pub(super) fn finish(&mut self, id: u64, cost: Option<u64>, now: Instant) {
-        let Some((request, _)) = self.remove(id) else {
-            return;
-        };
-        let was_running = matches!(request.state, State::Running { .. });
-        if !was_running {
+        if let Some(request) = self.release(id, cost, now) {
+            self.count_wait(&request, |counts| counts.cancelled += 1);
+        }
+    }
+
+    fn release(&mut self, id: u64, cost: Option<u64>, now: Instant) -> Option<Request> {
+        let (request, _) = self.remove(id)?;
+        if matches!(request.state, State::Waiting { .. }) {
             self.note_wait(request.since, now);
         } else if let Some(actual) = cost {
             let queue = self.queues.get_mut(request.key.lane);
@@ -268,15 +282,25 @@ impl Pool {
             // A small list prices only its like, and those that wait may all have other selectors.
             let quote = request.estimate.quote(&self.sizes, now);
             if request.estimate.is_list() && quote.is_known && quote.cost <= SMALL_SEATS_MAX {
-                gate.widen();
+                gate.widen(gate.trials + 1);
             }
-            gate.trials -= 1;
             self.open_gate(request.gate, now);
         }
-        // A request that only waited frees no seats. But the end of a trial may have moved requests
-        // from its gate to the lane's queue, where they can start.
-        if was_running || request.is_trial {
-            self.start_waiting(now);
+        // A request that only waited frees no seats, but it may have kept the next one of its flow
+        // from using those that are free.
+        self.start_waiting(now);
+        Some(request)
+    }
+
+    /// Counts the end of a wait by its last reason. A request that runs or is observed has none.
+    fn count_wait(&mut self, request: &Request, count: fn(&mut WaitCounts)) {
+        if let State::Waiting {
+            reason,
+            observed: None,
+            ..
+        } = &request.state
+        {
+            count(self.waits.entry(reason.get()).or_default());
         }
     }
 
@@ -338,6 +362,7 @@ impl Pool {
         self.starts.update(now);
         self.open_gates(now);
         self.expire_observed(now);
+        self.update_reasons();
     }
 
     /// Opens the gates as far as the known sizes allow, and starts the requests that have room.
@@ -356,7 +381,8 @@ impl Pool {
             request.observed().is_some() && now >= request.since + self.max_wait_of(**id)
         });
         for id in due.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.reject(id, now);
+            // The end of one may have let the next start.
+            self.claim(id, now);
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::overload::class::Class;
 use crate::overload::observe::WouldQueue;
 use crate::overload::queue::{Position, Section};
 use crate::overload::sizes::{Kind, ObjectQuery, ObjectSizes};
+use crate::overload::wait_reason::LastReason;
 
 /// A request that asks for seats.
 #[derive(Debug)]
@@ -47,7 +48,7 @@ pub(in crate::overload) struct Ranks {
 pub(in crate::overload) enum Joined {
     Running,
     /// The channel is closed when the request starts or is shed.
-    Waiting(oneshot::Receiver<()>),
+    Waiting(oneshot::Receiver<()>, LastReason),
     /// It is in the queue, but observed.
     WouldWait(WouldQueue),
 }
@@ -106,8 +107,8 @@ pub(in crate::overload) enum Estimate {
     Object {
         query: ObjectQuery,
     },
-    /// It is never priced again. A cost above one is that of a list.
-    Fixed(u64),
+    /// It takes one seat in any case.
+    OneSeat,
 }
 
 impl Estimate {
@@ -122,7 +123,7 @@ impl Estimate {
             }
             Estimate::Object { .. } if self.is_definition_write() => None,
             Estimate::Object { query } => sizes.seats(query),
-            Estimate::Fixed(cost) => Some(*cost),
+            Estimate::OneSeat => Some(1),
         };
         Quote {
             cost: known.unwrap_or(1),
@@ -137,7 +138,7 @@ impl Estimate {
             // twice. `resource` tells the versions apart, because the conversion to one may hang.
             Estimate::List { list } => list.collection() ^ resource,
             Estimate::Object { query } => query.gate,
-            Estimate::Fixed(_) => resource,
+            Estimate::OneSeat => resource,
         }
     }
 
@@ -146,7 +147,7 @@ impl Estimate {
     }
 
     pub(super) fn is_list(&self) -> bool {
-        matches!(self, Estimate::List { .. } | Estimate::Fixed(2..))
+        matches!(self, Estimate::List { .. })
     }
 }
 
@@ -177,6 +178,7 @@ pub(super) struct Request {
 pub(super) enum State {
     Waiting {
         ranks: Ranks,
+        reason: LastReason,
         _wake: oneshot::Sender<()>,
         observed: Option<WouldQueue>,
     },

@@ -107,7 +107,7 @@ impl Pool {
     pub(in crate::overload) fn widen_gate(&mut self, id: u64) {
         let trial = self.requests.get(&id).filter(|it| it.is_trial);
         if let Some(gate) = trial.and_then(|it| self.gates.get_mut(&it.gate)) {
-            gate.widen();
+            gate.widen(gate.trials);
         }
     }
 
@@ -150,6 +150,7 @@ impl Pool {
     /// although their responses go on.
     pub(super) fn reseat(&mut self, now: Instant) -> Vec<u64> {
         let mut over = Vec::new();
+        let mut stalled_trials = Vec::new();
         // What only waits is counted anew at each tick. The groups of the previous tick are needed
         // for this pass, which would otherwise depend on the order of the requests.
         let endpoints = self.endpoints.usable().count();
@@ -197,11 +198,7 @@ impl Pool {
                 && let Some(gate) = self.gates.get_mut(&request.gate)
             {
                 gate.idle_trials += usize::from(phase == Phase::WaitsAtApiserver);
-                // Clients that stop reading must not keep the gate shut.
-                if phase == Phase::WaitsForClient {
-                    request.is_trial = false;
-                    gate.trials -= 1;
-                }
+                stalled_trials.extend((phase == Phase::WaitsForClient).then_some(*id));
             }
             // Seats stand for an apiserver's work. A request that causes none keeps running without
             // them, and takes them again if it resumes.
@@ -210,6 +207,10 @@ impl Pool {
                 Phase::WaitsAtApiserver | Phase::WaitsForClient => 0,
             };
             request.resize(seats, &mut self.endpoints, &mut self.flows);
+        }
+        // Clients that stop reading must not keep a gate shut.
+        for id in stalled_trials {
+            self.dismiss_trial(id);
         }
         self.slow_readers.update(&large_lists, endpoints, now);
         over

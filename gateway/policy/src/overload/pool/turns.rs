@@ -11,6 +11,7 @@ use sluice_core::priority::Lane;
 
 use super::Pool;
 use super::request::State;
+use super::room::{Candidate, Room};
 use crate::overload::SEATS_MAX;
 use crate::overload::class::Class;
 use crate::overload::queue::{Section, Turn};
@@ -19,8 +20,7 @@ use crate::overload::queue::{Section, Turn};
 #[derive(Clone, Copy, Debug)]
 struct Opening {
     turn: Turn,
-    endpoint: u64,
-    is_from_reserve: bool,
+    room: Room,
 }
 
 impl Pool {
@@ -41,35 +41,14 @@ impl Pool {
     }
 
     fn opening_in(&self, lane: Lane, section: Section) -> Option<Opening> {
-        let room = self.endpoints.with_room(lane, section);
-        let is_from_reserve = room.is_none();
         // This spares the search if no request of the section could start.
+        let room = self.endpoints.with_room(lane, section);
         room.or_else(|| self.endpoints.with_reserve(lane, section, None))?;
         self.queues.get(lane).turns(section).find_map(|turn| {
             let request = self.requests.get(&turn.position.id)?;
-            if request.can_be_held_back && self.holds_back_list(request.group(), request.key.client)
-            {
-                return None;
-            }
-            let endpoint = room.or_else(|| {
-                let resource = Some(request.resource);
-                let reserve = self.endpoints.with_reserve(lane, section, resource);
-                reserve.filter(|_| self.may_use_reserve(turn.flow, section))
-            })?;
-            Some(Opening {
-                turn,
-                endpoint,
-                is_from_reserve,
-            })
+            let room = self.room_for(Candidate::waiting(request)).ok()?;
+            Some(Opening { turn, room })
         })
-    }
-
-    /// The reserve of a small class is wide, so one client may run only a quarter of the limit
-    /// from it. What it has waiting does not count, or a busy client would never get a turn while
-    /// the others keep the seats above the limit.
-    pub(super) fn may_use_reserve(&self, flow: u64, section: Section) -> bool {
-        let running_seats = self.flows.get(&flow).map_or(0, |it| it.running_seats);
-        !section.class.is_small() || running_seats < self.endpoints.capacity_for(section) / 4
     }
 
     fn use_opening(&mut self, lane: Lane, opening: Opening, now: Instant) {
@@ -83,10 +62,10 @@ impl Pool {
         let has_outgrown = request.class().is_small() && !class.is_small();
         // The estimate may have risen during the wait. The reserves of small requests are wide, so
         // a request that has become large must wait in the large class instead of using them.
-        if opening.is_from_reserve && has_outgrown {
-            self.requeue(id, cost);
+        if opening.room.is_from_reserve && has_outgrown {
+            self.requeue(id, cost, false);
         } else {
-            self.start(id, opening.endpoint, cost, now);
+            self.start(id, opening.room.endpoint, cost, now);
         }
     }
 
@@ -95,6 +74,7 @@ impl Pool {
             return;
         };
         self.note_wait(request.since, now);
+        self.count_wait(&request, |counts| counts.admitted += 1);
         self.counts.get_mut(request.key.lane).admitted += 1;
         self.starts.all += 1;
         self.starts.large += u32::from(request.class() == Class::LargeList);
@@ -106,13 +86,14 @@ impl Pool {
     }
 
     /// Moves a waiting request to the class of its new cost. It keeps its deadline.
-    fn requeue(&mut self, id: u64, cost: u64) {
+    fn requeue(&mut self, id: u64, cost: u64, begins_trial: bool) {
         let Some((mut request, user)) = self.remove(id) else {
             return;
         };
         let class = Class::of(cost, request.estimate.is_list());
         request.key.section.class = class;
         request.can_be_held_back |= class == Class::LargeList;
+        request.is_trial |= begins_trial;
         request.cost = cost;
         request.seats = cost.min(SEATS_MAX);
         self.insert(id, request, &user);
@@ -133,34 +114,37 @@ impl Pool {
                 }
                 return;
             };
-            let Some(request) = self.requests.get_mut(&turn.position.id) else {
+            let Some(request) = self.requests.get(&turn.position.id) else {
                 return;
             };
             let quote = request.estimate.quote(&self.sizes, now);
-            if !quote.is_known {
-                if !gate.begin_trial(request.estimate.is_list(), endpoints) {
-                    return;
-                }
-                request.is_trial = true;
+            if !quote.is_known && !gate.has_room(request.estimate.is_list(), endpoints) {
+                return;
             }
             gate.queue.take(turn);
-            self.requeue(turn.position.id, quote.cost);
+            self.requeue(turn.position.id, quote.cost, !quote.is_known);
         }
     }
 
     /// Takes the waiting lists of slow readers out of the count of trials. They would keep their
     /// gate shut for other clients.
     pub(super) fn dismiss_held_trials(&mut self) {
-        for request in self.requests.values_mut() {
-            if request.is_trial
+        let held = self.requests.iter().filter(|(_, request)| {
+            request.is_trial
                 && request.can_be_held_back
                 && matches!(request.state, State::Waiting { .. })
                 && self.slow_readers.is_full(request.key.client)
-                && let Some(gate) = self.gates.get_mut(&request.gate)
-            {
-                request.is_trial = false;
-                gate.trials -= 1;
-            }
+        });
+        for id in Vec::from_iter(held.map(|(id, _)| *id)) {
+            self.dismiss_trial(id);
+        }
+    }
+
+    /// Lets a request go on without counting against its gate.
+    pub(super) fn dismiss_trial(&mut self, id: u64) {
+        if let Some((mut request, user)) = self.remove(id) {
+            request.is_trial = false;
+            self.insert(id, request, &user);
         }
     }
 

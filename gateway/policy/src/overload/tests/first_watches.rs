@@ -181,7 +181,9 @@ async fn watch_empty_namespaces(overload: &Overload) -> Vec<Body> {
     let mut bodies = Vec::new();
     for _ in 0..5 {
         let has_turn = |(entry, _): &mut (Entry, String)| match &mut entry.joined {
-            Joined::Waiting(woken) => woken.try_recv() == Err(oneshot::error::TryRecvError::Closed),
+            Joined::Waiting(woken, _) => {
+                woken.try_recv() == Err(oneshot::error::TryRecvError::Closed)
+            }
             _ => true,
         };
         while let Some(at) = waiting.iter_mut().position(has_turn) {
