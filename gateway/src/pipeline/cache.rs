@@ -14,7 +14,6 @@ use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_policy::authn::{Confirmation, ReviewWait};
 use sluice_policy::overload::Permit;
-use sluice_proxy::forward::MayAskForBookmark;
 use tower::{ServiceExt as _, service_fn};
 
 use super::caller::confirm;
@@ -36,12 +35,9 @@ pub(super) fn cached<S: ExchangeService>(upstream: S) -> impl ExchangeService {
             .or(features.observing_cache.as_ref());
         // Only seats gain from an exact end of the initial events.
         let info = &exchange.info;
-        if features.overload.is_some()
+        exchange.may_ask_for_bookmark = features.overload.is_some()
             && starts_with_all_objects(info)
-            && cache.is_some_and(|it| it.is_local_api(info.group(), info.version()))
-        {
-            exchange.request.extensions_mut().insert(MayAskForBookmark);
-        }
+            && cache.is_some_and(|it| it.is_local_api(info.group(), info.version()));
         let is_covered = exchange.request.method() == Method::GET
             && cache.is_some_and(|it| it.covers(&exchange.info));
         if is_covered {
@@ -94,10 +90,7 @@ async fn read(
                 Ok(seats) => exchange.seats = seats,
                 Err(refusal) => return Ok(exchange.reject(refusal)),
             }
-            // Overload protection replaces it while an endpoint is at its limit.
-            if let Some(preferred) = forwarding.take_preferred_endpoint() {
-                exchange.request.extensions_mut().insert(preferred);
-            }
+            exchange.preferred_endpoint = forwarding.take_preferred_endpoint();
             exchange.relay = forwarding.take_relay();
             if exchange.relay.is_some() {
                 note_cached(&exchange);

@@ -4,7 +4,7 @@ use futures_util::FutureExt as _;
 use http::{Response, StatusCode};
 use sluice_core::body::Body;
 use sluice_core::status::Refusal;
-use sluice_proxy::forward::{AuthenticateUpstream, forward};
+use sluice_proxy::forward::{Options, forward};
 use tower::{ServiceExt as _, service_fn};
 
 use super::backend::{self, Backend};
@@ -41,15 +41,16 @@ impl Backend for Dispatch {
         if let Some(attempts) = exchange.trace.attempts(request.method()) {
             request.extensions_mut().insert(attempts);
         }
-        if exchange.caller.passes_credential() {
-            let extensions = request.extensions_mut();
-            extensions.insert(AuthenticateUpstream);
-        }
+        let options = Options {
+            identity: exchange.identity(),
+            subset: exchange.admission.subset(),
+            preferred: exchange.preferred_endpoint.take(),
+            may_ask_for_bookmark: exchange.may_ask_for_bookmark,
+        };
         let info = &exchange.info;
-        let subset = exchange.admission.subset();
         exchange.trace.record_forwarding(exchange.is_probe);
         let served = &mut exchange.trace.served;
-        let mut result = forward(cluster, &context, info, subset, request, served).await;
+        let mut result = forward(cluster, &context, info, options, request, served).await;
         let caller = context.impersonator.as_ref().unwrap_or(&context.user);
         let errors = cluster.recent_errors();
         errors.observe(info, &caller.name, &mut result);

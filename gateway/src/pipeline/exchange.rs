@@ -14,6 +14,7 @@ use sluice_core::runtime::log_limit::may_warn;
 use sluice_core::status::{Refusal, Stage};
 use sluice_policy::overload::Permit;
 use sluice_policy::rules::Admission;
+use sluice_proxy::forward::{Identity, PreferredEndpoint};
 
 use super::caller::Caller;
 use super::route::Features;
@@ -60,6 +61,11 @@ pub(super) struct Exchange {
     pub(super) observation: Option<Box<Observation>>,
     /// Set by the cache for a list that has already passed the overload policy's queue.
     pub(super) seats: Option<Box<Permit>>,
+    /// For the next request to an apiserver. The cache sets it, and the overload policy replaces it
+    /// while an endpoint is at its limit.
+    pub(super) preferred_endpoint: Option<PreferredEndpoint>,
+    /// Set by the cache for a watch that starts with all objects of an API that is not aggregated.
+    pub(super) may_ask_for_bookmark: bool,
     /// Set by the limit stage.
     pub(super) admission: Admission,
     /// Ends a long-running request when its credential is no longer valid.
@@ -90,6 +96,8 @@ impl Exchange {
             node_pods: None,
             observation: None,
             seats: None,
+            preferred_endpoint: None,
+            may_ask_for_bookmark: false,
             admission: Admission::default(),
             cancellation: None,
         })
@@ -107,6 +115,15 @@ impl Exchange {
             user: Arc::clone(&caller.user),
             impersonator: caller.impersonator.clone(),
             cancellation: self.cancellation.clone(),
+        }
+    }
+
+    /// Who vouches for the caller in the requests that are forwarded for it.
+    pub(super) fn identity(&self) -> Identity {
+        if self.caller.passes_credential() {
+            Identity::CheckedByApiserver
+        } else {
+            Identity::CheckedByGateway
         }
     }
 

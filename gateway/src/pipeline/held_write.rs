@@ -8,7 +8,7 @@ use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_policy::overload::{EtcdWrite, FinalizerCheck, MemoryCharge};
-use sluice_proxy::forward::{AuthenticateUpstream, forward};
+use sluice_proxy::forward::{Options, forward};
 
 use super::exchange::{AUDIT_ID, Exchange};
 
@@ -74,13 +74,13 @@ async fn read_metadata(exchange: &mut Exchange) -> Option<Response<Body>> {
         headers.remove(name);
     }
     headers.insert(ACCEPT, HeaderValue::from_static(METADATA));
-    if exchange.caller.passes_credential() {
-        request.extensions_mut().insert(AuthenticateUpstream);
-    }
     let info = RequestInfo::parse(request.method(), request.uri(), request.headers()).ok()?;
     let context = exchange.context();
-    let subset = exchange.admission.subset();
-    forward(cluster, &context, &info, subset, request, &mut None)
+    let options = Options {
+        subset: exchange.admission.subset(),
+        ..Options::new(exchange.identity())
+    };
+    forward(cluster, &context, &info, options, request, &mut None)
         .await
         .ok()
 }

@@ -214,8 +214,7 @@ impl<B: Backend> Backend for Queued<B> {
             Box::pin(wait_for_memory(charge, &mut permit, exchange, payload)).await?;
         }
         if let Some(url) = permit.as_ref().and_then(Permit::preferred_endpoint) {
-            let preferred = PreferredEndpoint::new(url.clone());
-            exchange.request.extensions_mut().insert(preferred);
+            exchange.preferred_endpoint = Some(PreferredEndpoint::new(url.clone()));
         }
         let mut response = {
             let request = pin!(self.0.call(exchange));

@@ -10,7 +10,7 @@ use http::{Method, Response, StatusCode};
 use parking_lot::Mutex;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
-use sluice_proxy::forward::forward;
+use sluice_proxy::forward::{self, Identity, forward};
 use sluice_proxy::upstream::{CallOptions, Cluster, ClusterSpec, EjectionState};
 
 use crate::fake::{Fake, Options, answer, content, fine, script};
@@ -664,7 +664,8 @@ async fn served_is_reported_to_the_pipeline() {
         .unwrap();
     let info = RequestInfo::parse(request.method(), request.uri(), request.headers()).unwrap();
     let mut served = None;
-    forward(&cluster, &ctx, &info, None, request, &mut served)
+    let options = forward::Options::new(Identity::CheckedByGateway);
+    forward(&cluster, &ctx, &info, options, request, &mut served)
         .await
         .unwrap();
     let served = served.unwrap();

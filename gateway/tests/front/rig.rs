@@ -218,7 +218,8 @@ async fn handle(
         impersonator: None,
         cancellation: None,
     };
-    match forward::forward(cluster, &ctx, &info, None, request, &mut None).await {
+    let options = forward::Options::new(forward::Identity::CheckedByGateway);
+    match forward::forward(cluster, &ctx, &info, options, request, &mut None).await {
         Ok(response) => response,
         Err(refusal) => refusal.into_response(&headers),
     }

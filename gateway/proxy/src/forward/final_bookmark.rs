@@ -30,11 +30,6 @@ const URI_BYTES_MAX: usize = 8192;
 const PROBE_QUERY: &str = "watch=true&sendInitialEvents=true&allowWatchBookmarks=true\
     &resourceVersion=0&resourceVersionMatch=NotOlderThan";
 
-/// A request extension for a watch that starts with all objects. It lets the forwarder ask for the
-/// final bookmark, and must be set only if the API is known not to be aggregated.
-#[derive(Clone, Copy, Debug)]
-pub struct MayAskForBookmark;
-
 /// A plain watch that can get the final bookmark without its client noticing.
 pub(super) struct FinalBookmark {
     resource: String,

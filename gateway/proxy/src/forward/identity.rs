@@ -8,32 +8,27 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use http::header::{AUTHORIZATION, VIA};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use sluice_core::body::Body;
 use sluice_core::context::{HeaderLines, RequestContext};
 use sluice_core::identity::{ANONYMOUS, RequestHeaders, UserInfo};
 use sluice_core::status::{Refusal, Stage};
 
+use super::Identity;
 use crate::upstream::{Cluster, IdentityMode, View};
-
-/// A request extension: the caller was identified by its bearer token or is anonymous, and the
-/// apiserver is to authenticate it again. The request carries no credential of the gateway.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct AuthenticateUpstream;
 
 pub(super) fn mode(
     cluster: &Cluster,
     view: &View,
     ctx: &RequestContext,
-    request: &Request<Body>,
+    identity: Identity,
+    headers: &HeaderMap,
 ) -> IdentityMode {
-    let headers = request.headers();
-    let is_passed = match request.extensions().get::<AuthenticateUpstream>() {
+    let is_passed = match identity {
         // Without its headers, an impersonation would run as the caller.
-        Some(_) => ctx.impersonator.is_none() || names_target(headers),
+        Identity::CheckedByApiserver => ctx.impersonator.is_none() || names_target(headers),
         // A certificate would take precedence over the token.
-        None => {
+        Identity::CheckedByGateway => {
             cluster.passes_tokens()
                 && ctx.connection.client_chain.is_empty()
                 && ctx.impersonator.is_none()

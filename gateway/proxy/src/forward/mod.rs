@@ -32,6 +32,7 @@ mod inflate;
 mod local_target;
 mod log_end;
 mod min_watch_duration;
+mod options;
 mod pending;
 mod prefetch;
 mod published_headers;
@@ -87,9 +88,8 @@ use shape::Shape;
 
 pub use crate::upstream::PreferredEndpoint;
 pub use attempts::{Attempt, Attempts, Fault};
-pub use final_bookmark::MayAskForBookmark;
 pub(crate) use headers::AUDIT_ID;
-pub use identity::AuthenticateUpstream;
+pub use options::{Identity, Options};
 pub use sluice_core::tunnel::{Traffic, TunnelGuard};
 pub use tunnel_frames::{CloseReason, FrameTracker};
 
@@ -117,8 +117,8 @@ pub struct Served {
     pub attempts: u32,
 }
 
-/// Forwards `request` on behalf of `ctx.user`, to an endpoint of `subset`. An unknown subset means
-/// all endpoints of `cluster`. `served` is set to the last endpoint tried, even on an error.
+/// Forwards `request` on behalf of `ctx.user`, to an endpoint of `cluster`. `served` is set to the
+/// last endpoint tried, even on an error.
 ///
 /// # Errors
 /// A [`Refusal`] of stage `forward` if no endpoint responded.
@@ -129,7 +129,7 @@ pub async fn forward(
     cluster: &Arc<Cluster>,
     ctx: &RequestContext,
     info: &RequestInfo,
-    subset: Option<&str>,
+    options: Options<'_>,
     mut request: Request<Body>,
     served: &mut Option<Served>,
 ) -> Result<Response<Body>, Refusal> {
@@ -143,12 +143,12 @@ pub async fn forward(
     }
     if shape.is_upgrade || upgrade::is_requested(&request) {
         return Box::pin(upgrade::forward(
-            cluster, &view, ctx, shape, subset, request, served,
+            cluster, &view, ctx, shape, options, request, served,
         ))
         .await;
     }
     let affinity = Affinity::of(info, request.headers(), &ctx.user.name, ctx.client.ip());
-    let mode = identity::mode(cluster, &view, ctx, &request);
+    let mode = identity::mode(cluster, &view, ctx, options.identity, request.headers());
     headers::prepare(request.headers_mut(), &view, mode, ctx)?;
     // With impersonation, even an anonymous request carries the gateway's credential.
     let caller = ctx.impersonator.as_ref().unwrap_or(&ctx.user);
@@ -162,26 +162,24 @@ pub async fn forward(
         request.headers_mut().remove(ACCEPT_ENCODING);
     }
     let recorder = AttemptRecorder::of(request.extensions_mut());
-    let preferred = request.extensions_mut().remove::<PreferredEndpoint>();
-    let may_ask = request.extensions().get::<MayAskForBookmark>().is_some();
     let (parts, body) = request.into_parts();
     let mut outgoing = Outgoing::new(cluster, parts, body, shape, mode)?;
     outgoing.recorder = recorder;
     if shape::has_initial_events(info) {
         outgoing.list_end = Some(ListEnd::of(info));
-        if may_ask && outgoing.method == Method::GET {
+        if options.may_ask_for_bookmark && outgoing.method == Method::GET {
             outgoing.bookmark = FinalBookmark::of(info, &outgoing.headers);
         }
     }
     cluster.retry_budget.deposit();
     cluster.speculative_budget.deposit();
-    let mut criteria = criteria(&shape, AccessKind::of(info), subset, ctx);
+    let mut criteria = criteria(&shape, AccessKind::of(info), options.subset, ctx);
     if matches!(outgoing.path.path(), "/metrics" | "/metrics/slis") {
         // Neither a full endpoint nor an earlier 429 may move a scrape.
         criteria.is_scrape = true;
         criteria.caller = None;
     } else {
-        criteria.preferred = preferred.as_ref().map(|it| &*it.0);
+        criteria.preferred = options.preferred.as_ref().map(|it| &*it.0);
     }
     criteria.affinity = affinity;
     if info.is_list() {

@@ -30,7 +30,7 @@ use super::failure::Failure;
 use super::prefetch::UpstreamBody;
 use super::tunnel::{Tunnel, TunnelPermit};
 use super::tunnel_frames::FrameTracker;
-use super::{Served, Shape, TunnelGuard, failure, headers, published_headers};
+use super::{Options, Served, Shape, TunnelGuard, failure, headers, published_headers};
 use crate::upstream::{
     AttemptOutcome, Cluster, Http1, IdentityMode, LoadClass, PickCriteria, Ticket, Tried, View,
 };
@@ -49,7 +49,7 @@ pub(super) async fn forward(
     view: &Arc<View>,
     ctx: &RequestContext,
     shape: Shape,
-    subset: Option<&str>,
+    options: Options<'_>,
     mut request: Request<Body>,
     served: &mut Option<Served>,
 ) -> Result<Response<Body>, Refusal> {
@@ -57,7 +57,7 @@ pub(super) async fn forward(
     let permit = TunnelPermit::take(&cluster.counters, view.spec.tunnels_max.get().into())?;
     let client = hyper::upgrade::on(&mut request);
     let mut recorder = AttemptRecorder::of(request.extensions_mut());
-    let mode = super::identity::mode(cluster, view, ctx, &request);
+    let mode = super::identity::mode(cluster, view, ctx, options.identity, request.headers());
     let subprotocols = subprotocols(request.headers(), mode);
     headers::prepare(request.headers_mut(), view, mode, ctx)?;
     let (mut parts, _) = request.into_parts();
@@ -70,6 +70,7 @@ pub(super) async fn forward(
         .insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     parts.headers.insert(UPGRADE, protocol.clone());
 
+    let subset = options.subset;
     let (ticket, sender) = connect(cluster, view, mode, subset, ctx, &mut recorder, served).await?;
     let endpoint = Arc::clone(&ticket.endpoint.id);
     parts.headers =

@@ -14,7 +14,7 @@ use sluice_core::body::Body;
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 use sluice_core::status::{ORIGIN_HEADER, Refusal, Stage};
-use sluice_proxy::forward::{AuthenticateUpstream, forward};
+use sluice_proxy::forward::{Options, forward};
 
 use super::results::CheckResult;
 use crate::pipeline::exchange::{AUDIT_ID, Exchange};
@@ -72,7 +72,7 @@ impl Check {
     pub(super) fn send(self, exchange: &Exchange) -> impl Future<Output = CheckResult> + use<> {
         let route = Arc::clone(&exchange.route);
         let context = exchange.context();
-        let passes_credential = exchange.caller.passes_credential();
+        let options = Options::new(exchange.identity());
         async move {
             let failed = |cause: String| {
                 Refusal::unavailable(Stage::Forward, format!("the health check failed: {cause}"))
@@ -86,10 +86,7 @@ impl Check {
             *request.headers_mut() = self.headers;
             let agent = HeaderValue::from_static("sluice");
             request.headers_mut().insert(USER_AGENT, agent);
-            if passes_credential {
-                request.extensions_mut().insert(AuthenticateUpstream);
-            }
-            let response = forward(cluster, &context, &info, None, request, &mut None).await?;
+            let response = forward(cluster, &context, &info, options, request, &mut None).await?;
             let (mut parts, body) = response.into_parts();
             let body = body.collect_up_to(RESPONSE_BYTES_MAX).await;
             let body: Bytes = body.map_err(|error| failed(error.to_string()))?;

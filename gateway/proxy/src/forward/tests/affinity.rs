@@ -74,10 +74,9 @@ async fn neither_load_nor_a_429_nor_a_preference_moves_creates() {
     for reply in [CREATED, Reply::Status(429), Reply::Status(409), CREATED] {
         *apiservers.creates.lock() = [reply; 3];
         let burst = apiservers.urls.iter().cycle().take(200).map(|url| {
-            let mut request = create(0);
-            let preferred = PreferredEndpoint::new(url.as_str().into());
-            request.extensions_mut().insert(preferred);
-            send(&cluster, request)
+            let mut options = options();
+            options.preferred = Some(PreferredEndpoint::new(url.as_str().into()));
+            send_with(&cluster, options, create(0))
         });
         for outcome in join_all(burst).await {
             assert!(outcome.status.is_some());

@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 use sluice_core::list_progress::ListProgress;
 
 use super::*;
-use crate::forward::MayAskForBookmark;
 
 const PODS: &str = "/api/v1/pods?watch=1";
 const ADDED: &str = "{\"type\":\"ADDED\",\"object\":{}}\n";
@@ -100,13 +99,19 @@ impl Site {
         let headers = request.headers_mut();
         headers.insert(ACCEPT, accept.parse().unwrap());
         headers.insert(ACCEPT_ENCODING, "gzip".parse().unwrap());
-        if is_local {
-            request.extensions_mut().insert(MayAskForBookmark);
-        }
+        let mut options = options();
+        options.may_ask_for_bookmark = is_local;
         let info = info(&request);
         let context = context();
         let mut served = None;
-        let forwarding = forward(&self.cluster, &context, &info, None, request, &mut served);
+        let forwarding = forward(
+            &self.cluster,
+            &context,
+            &info,
+            options,
+            request,
+            &mut served,
+        );
         let mut response = forwarding.await.unwrap();
         let began = clock::now();
         let (sender, mut ended) = tokio::sync::oneshot::channel();

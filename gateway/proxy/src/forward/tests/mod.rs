@@ -18,7 +18,7 @@ use sluice_core::runtime::clock;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use super::{AuthenticateUpstream, forward};
+use super::{Identity, Options, forward};
 use crate::upstream::{Cluster, ClusterSpec, ProbeState};
 
 const USER: &str = "jane";
@@ -95,13 +95,16 @@ async fn start_cluster(spec: ClusterSpec) -> Arc<Cluster> {
     cluster
 }
 
-/// A request whose token is passed on.
+/// The options of a request whose token is passed on.
+fn options() -> Options<'static> {
+    Options::new(Identity::CheckedByApiserver)
+}
+
 fn request(method: Method, path: &str) -> Request<Body> {
     let request = Request::builder()
         .method(method)
         .uri(path)
-        .header(AUTHORIZATION, "Bearer client")
-        .extension(AuthenticateUpstream);
+        .header(AUTHORIZATION, "Bearer client");
     request.body(Body::default()).unwrap()
 }
 
@@ -133,10 +136,18 @@ fn context() -> RequestContext {
 }
 
 async fn send(cluster: &Arc<Cluster>, request: Request<Body>) -> Outcome {
+    send_with(cluster, options(), request).await
+}
+
+async fn send_with(
+    cluster: &Arc<Cluster>,
+    options: Options<'_>,
+    request: Request<Body>,
+) -> Outcome {
     let context = context();
     let info = info(&request);
     let mut served = None;
-    let forwarding = forward(cluster, &context, &info, None, request, &mut served);
+    let forwarding = forward(cluster, &context, &info, options, request, &mut served);
     let status = match timeout(DEADLINE, forwarding).await {
         Ok(Ok(response)) => Some(response.status().as_u16()),
         Ok(Err(refusal)) => Some(refusal.code.as_u16()),

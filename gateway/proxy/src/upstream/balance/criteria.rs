@@ -7,7 +7,8 @@ use super::affinity::Affinity;
 use crate::upstream::endpoint::LoadClass;
 use crate::upstream::health::divert::Access;
 
-/// A request extension: the URL of the endpoint to use while it is healthy.
+/// The URL of the endpoint to use while it is healthy. The gateway's own requests carry it as an
+/// extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreferredEndpoint(pub(crate) Arc<str>);
 
