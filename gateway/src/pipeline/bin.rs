@@ -140,7 +140,7 @@ struct Reads {
 }
 
 impl Reads {
-    fn of(exchange: &Exchange) -> Option<Self> {
+    fn of(exchange: &mut Exchange) -> Option<Self> {
         Some(Reads {
             queue: QueuedReads::of(exchange)?,
             cluster: Arc::clone(exchange.route.cluster()?),
@@ -152,7 +152,7 @@ impl Reads {
 impl Transport for Reads {
     fn request(&self, request: Request<Bytes>, options: SendOptions) -> ResponseFuture<'_> {
         Box::pin(async move {
-            let shed = || Error::Unreachable("the apiservers are overloaded".to_owned());
+            let shed = || Error::Unreachable("the overload policy has shed a read".to_owned());
             if self.shed.lock().is_some() {
                 return Err(shed());
             }

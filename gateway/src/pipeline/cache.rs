@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Instant;
 
 use futures_util::future::Either;
 use http::{Method, Response};
@@ -10,7 +9,6 @@ use sluice_cache::{Admission, Observation, Outcome, WatchCaller, starts_with_all
 use sluice_core::body::Body;
 use sluice_core::mode::Mode;
 use sluice_core::request::Verb;
-use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_policy::authn::{Confirmation, ReviewWait};
 use sluice_policy::overload::Permit;
@@ -19,7 +17,8 @@ use tower::{ServiceExt as _, service_fn};
 use super::caller::confirm;
 use super::exchange::Exchange;
 use super::layer::ExchangeService;
-use super::overload::caller_of;
+use super::overload::take_seats;
+use super::queue::payload_of;
 use super::{limit, span};
 
 /// Serves reads of cached resources where it can, and passes everything else to `upstream`.
@@ -64,13 +63,11 @@ async fn read(
     let headers = exchange.request.headers().clone();
     let mut admission = ReadAdmission {
         exchange: &mut exchange,
-        queued_since: None,
         seats: None,
     };
     let outcome = cache.read(&context, &info, &headers, &mut admission).await;
-    let seats = admission.seats.take();
-    // Dropping the admission records its wait in the queue, and ends its borrow of the exchange.
-    drop((admission, info, headers));
+    let seats = admission.seats;
+    drop((info, headers));
     exchange.trace.set_cache_result(&outcome);
     exchange.trace.switch_span(None);
     match outcome {
@@ -111,7 +108,6 @@ fn note_cached(exchange: &Exchange) {
 /// serve it.
 struct ReadAdmission<'a> {
     exchange: &'a mut Exchange,
-    queued_since: Option<Instant>,
     seats: Option<Result<Box<Permit>, Refusal>>,
 }
 
@@ -171,24 +167,12 @@ impl Admission for ReadAdmission<'_> {
         if !self.has_queue() {
             return true;
         }
-        let exchange = &mut *self.exchange;
-        if let (Some(overload), None) = (&exchange.features.overload, &self.seats) {
-            let caller = caller_of(exchange.caller.name(), exchange.client, &exchange.admission);
-            let entry = overload.enter(&exchange.info, caller, clock::now());
-            self.queued_since = entry.is_queued().then(clock::now);
-            self.seats = Some(overload.wait(entry).await.map(Box::new));
+        if self.seats.is_none() {
+            let payload = payload_of(self.exchange.request.headers(), None);
+            let seats = take_seats(self.exchange, payload).await;
+            self.seats = seats.map(|permit| permit.map(Box::new)).transpose();
         }
         !matches!(self.seats, Some(Err(_)))
-    }
-}
-
-/// The wait is also recorded if the client gives up.
-impl Drop for ReadAdmission<'_> {
-    fn drop(&mut self) {
-        if let Some(since) = self.queued_since {
-            let trace = &mut self.exchange.trace;
-            trace.record_wait_in(span::OVERLOAD_QUEUE, since);
-        }
     }
 }
 

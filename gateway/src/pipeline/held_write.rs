@@ -12,6 +12,10 @@ use sluice_proxy::forward::{Options, forward};
 
 use super::exchange::{AUDIT_ID, Exchange};
 
+/// The wait reasons of the two holds. Those of the queue are the policy's `WaitReason`.
+const ETCD_SPACE: &str = "etcd-space";
+pub(super) const APISERVER_MEMORY: &str = "apiserver-memory";
+
 const METADATA: &str =
     "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
 
@@ -25,6 +29,7 @@ pub(super) async fn check(write: &EtcdWrite, exchange: &mut Exchange) -> Result<
             .trace
             .set_would_hold_back(&write.reject(clock::now()));
     } else if !may_remove_finalizer(exchange).await? {
+        exchange.trace.last_wait().set(ETCD_SPACE);
         return Err(write.reject(clock::now()));
     }
     Ok(())

@@ -6,43 +6,29 @@
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use http::header::ACCEPT;
 use http::{HeaderMap, Method, Response, StatusCode, Uri};
 use http_body::Body as _;
-use serde_json::Value;
 use sluice_core::body::Body;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_guard::ReadQueue;
-use sluice_kube::{Client, Limits, Path, ResponseFuture};
-use sluice_policy::overload::{Caller, Entry, EtcdWrite, MemoryCharge, Overload, Payload, Permit};
+use sluice_kube::ResponseFuture;
+use sluice_policy::overload::{Caller, EtcdWrite, MemoryCharge, Overload, Payload, Permit};
 use sluice_policy::{authn, rules};
 use sluice_proxy::forward::PreferredEndpoint;
+use sluice_proxy::upstream::Cluster;
 
 use super::backend::Backend;
 use super::exchange::Exchange;
-use super::trace::Trace;
-use super::{held_write, object_size, span};
+use super::last_wait::LastWait;
+use super::queue::{self, QueueWait, payload_of};
+use super::{held_write, object_size};
 
-/// Records a wait in a queue when it is dropped, and so also if the client gives up.
-struct QueueWait<'a> {
-    trace: &'a mut Trace,
-    since: Option<Instant>,
-}
-
-impl Drop for QueueWait<'_> {
-    fn drop(&mut self) {
-        if let Some(since) = self.since {
-            self.trace.record_wait_in(span::OVERLOAD_QUEUE, since);
-        }
-    }
-}
-
-pub(super) fn caller_of<'a>(
+fn caller_of<'a>(
     verdict: &'a authn::Caller,
     client: SocketAddr,
     rules: &'a rules::Admission,
@@ -55,69 +41,11 @@ pub(super) fn caller_of<'a>(
     }
 }
 
-fn payload_of(headers: &HeaderMap, body_bytes: Option<u64>) -> Payload {
-    let accept = headers.get(ACCEPT);
-    let accept = accept.and_then(|it| it.to_str().ok()).unwrap_or_default();
-    Payload {
-        body_bytes,
-        is_partial: accept.contains("as=Table") || accept.contains("as=PartialObjectMetadata"),
-    }
-}
-
-/// The endpoint that the forwarder will choose whatever its load, as for a namespace's creates.
-fn bound_endpoint(exchange: &Exchange) -> Option<Arc<str>> {
-    exchange.route.cluster()?.bound_endpoint(
-        &exchange.info,
-        exchange.request.headers(),
-        &exchange.caller.name().user.name,
-        exchange.client.ip(),
-        exchange.admission.subset(),
-    )
-}
-
-/// Counts the Events that a waiting request would scan, if the policy asks for that.
-///
-/// The list has the gateway's own credential, because the caller may only have the right to watch.
-/// It is a task of its own, since other requests wait for it even if this one is cancelled.
-fn count_events(overload: &Arc<Overload>, entry: &Entry, exchange: &Exchange) {
-    let count = overload.start_event_count(entry, clock::now());
-    let Some((count, cluster)) = count.zip(exchange.route.cluster()) else {
-        return;
-    };
-    // Both groups of Events serve the same objects.
-    let path = match exchange.info.namespace() {
-        "" => Path::fixed("/api/v1"),
-        namespace => Path::fixed("/api/v1/namespaces").join(namespace),
-    };
-    let request = sluice_kube::Request::get(path.join("events")).param("limit", 1);
-    let overload = Arc::clone(overload);
-    let cluster = Arc::clone(cluster);
-    tokio::spawn(async move {
-        let sent = Client::new(&*cluster, Limits::SMALL).send(request).await;
-        let bytes = sent.as_ref().map_or(0, |it| it.body.len() as u64);
-        match sent.and_then(sluice_kube::Response::json) {
-            Ok(page) => {
-                if let Some(events) = collection_length(&page) {
-                    overload.record_event_count(count, events, bytes, clock::now());
-                }
-            }
-            Err(error) => tracing::debug!(%error, "cannot count Events"),
-        }
-    });
-}
-
-/// The number of objects in the collection of a first page; `None` if the page does not tell.
-fn collection_length(page: &Value) -> Option<u64> {
-    let items = page["items"].as_array()?.len() as u64;
-    let metadata = &page["metadata"];
-    if metadata["continue"].as_str().is_none_or(str::is_empty) {
-        return Some(items);
-    }
-    metadata["remainingItemCount"].as_u64()?.checked_add(items)
-}
-
 /// Waits for the request's seats. `None` if it takes none.
-async fn take_seats(exchange: &mut Exchange, payload: Payload) -> Result<Option<Permit>, Refusal> {
+pub(super) async fn take_seats(
+    exchange: &mut Exchange,
+    payload: Payload,
+) -> Result<Option<Permit>, Refusal> {
     let overload = exchange.features.overload.as_ref();
     let Some(overload) = overload.filter(|_| Overload::covers(&exchange.info)) else {
         return Ok(None);
@@ -127,14 +55,16 @@ async fn take_seats(exchange: &mut Exchange, payload: Payload) -> Result<Option<
         *seats
     } else {
         let arrived = clock::now();
-        let bound_to = bound_endpoint(exchange);
         let caller = Caller {
             payload,
-            bound_to: bound_to.as_deref(),
             ..caller_of(exchange.caller.name(), exchange.client, &exchange.admission)
         };
-        let entry = overload.enter(&exchange.info, caller, arrived);
-        count_events(overload, &entry, exchange);
+        let cluster = exchange.route.cluster();
+        let headers = exchange.request.headers();
+        let entry = queue::enter(overload, cluster, &exchange.info, headers, caller, arrived);
+        if let Some(reason) = entry.reason() {
+            exchange.trace.last_wait().follow(reason);
+        }
         if let Some(would_queue) = entry.would_queue() {
             exchange
                 .trace
@@ -183,6 +113,7 @@ async fn wait_for_memory(
         return Ok(());
     }
     *permit = None;
+    exchange.trace.last_wait().set(held_write::APISERVER_MEMORY);
     let wait = QueueWait {
         trace: &mut exchange.trace,
         since: Some(clock::now()),
@@ -250,6 +181,8 @@ impl<B: Backend> Backend for Queued<B> {
 /// gateway's own credential and can go to any endpoint, so they belong to no subset.
 pub(super) struct QueuedReads {
     overload: Arc<Overload>,
+    cluster: Option<Arc<Cluster>>,
+    last_wait: LastWait,
     name: authn::Caller,
     source: IpAddr,
     is_exempt: bool,
@@ -257,9 +190,11 @@ pub(super) struct QueuedReads {
 
 impl QueuedReads {
     /// `None` if the cluster's overload policy is off.
-    pub(super) fn of(exchange: &Exchange) -> Option<Self> {
+    pub(super) fn of(exchange: &mut Exchange) -> Option<Self> {
         Some(QueuedReads {
             overload: exchange.features.overload.clone()?,
+            cluster: exchange.route.cluster().cloned(),
+            last_wait: exchange.trace.last_wait().clone(),
             name: exchange.caller.name().clone(),
             source: exchange.client.ip(),
             is_exempt: exchange.admission.is_exempt(),
@@ -286,7 +221,12 @@ impl ReadQueue for QueuedReads {
                 payload: payload_of(&headers, None),
                 ..Caller::new(&self.name.user, self.source)
             };
-            let entry = self.overload.enter(&info, caller, clock::now());
+            let cluster = self.cluster.as_ref();
+            let now = clock::now();
+            let entry = queue::enter(&self.overload, cluster, &info, &headers, caller, now);
+            if let Some(reason) = entry.reason() {
+                self.last_wait.follow(reason);
+            }
             let permit = self.overload.wait(entry).await?;
             // The response teaches the cost model the size of a list.
             let respond = |response| {
@@ -295,24 +235,5 @@ impl ReadQueue for QueuedReads {
             };
             Ok(read.await.map(respond))
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_page_tells_the_length_if_it_is_the_last_or_counts_the_rest() {
-        for (metadata, length) in [
-            (json!({}), Some(1)),
-            (json!({"continue": "a", "remainingItemCount": 9}), Some(10)),
-            (json!({"continue": "a"}), None),
-        ] {
-            let page = json!({"metadata": metadata, "items": [{}]});
-            assert_eq!(collection_length(&page), length, "{page}");
-        }
     }
 }

@@ -28,6 +28,7 @@ use sluice_policy::overload::{EtcdWrite, MemoryCharge, Price, WouldQueue};
 use sluice_policy::rules::Admission;
 use sluice_proxy::forward::{Attempts, Served, Traffic, TunnelGuard};
 
+use super::last_wait::LastWait;
 use super::open_streams::Registration;
 use super::span::{self, ActiveLayer, Forwarded, Spans};
 
@@ -83,6 +84,7 @@ pub(super) struct Trace {
     pub(super) price: Option<Price>,
     size: BodySize,
     would_queue: Option<Box<ObservedQueueing>>,
+    last_wait: Option<LastWait>,
     /// The beginning of a response body that the audit event summarizes.
     prefix: Option<ResponsePrefix>,
     etcd_write: Option<Box<EtcdWrite>>,
@@ -115,6 +117,7 @@ impl Trace {
             price: None,
             size: BodySize::default(),
             would_queue: None,
+            last_wait: None,
             prefix: None,
             etcd_write: None,
             memory_charge: None,
@@ -222,6 +225,9 @@ impl Trace {
             let event = self.event_mut();
             event.endpoint = Some(served.endpoint);
             event.attempts = served.attempts;
+        }
+        if let Some(last_wait) = self.last_wait.take() {
+            self.event_mut().wait_reason = last_wait.reason();
         }
         if let Some(spans) = &mut self.spans {
             spans.end_layer(now);
@@ -387,6 +393,12 @@ impl Trace {
     pub(super) fn record_wait_in(&mut self, queue: &'static str, began: Instant) {
         *self.event_mut().waited.get_or_insert_default() += clock::since(began);
         self.end_span(queue, Some(began));
+    }
+
+    /// Where the overload layer notes why the request waits. The event gets that with the response,
+    /// or when the client leaves.
+    pub(super) fn last_wait(&mut self) -> &LastWait {
+        self.last_wait.get_or_insert_default()
     }
 
     pub(super) fn has_waited(&self) -> bool {
