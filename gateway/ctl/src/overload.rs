@@ -2,7 +2,7 @@
 
 use sluice_admin_api::overload::{etcd_line, held_for_memory, memory_use};
 use sluice_core::text::printable;
-use sluice_policy::overload::{MemoryStatus, Status};
+use sluice_policy::overload::{MemoryStatus, Status, WaitStatus};
 
 use super::ConnectionArgs;
 use super::output::{OutputFormat, print, structured, table};
@@ -75,6 +75,7 @@ fn render(status: &Status) -> String {
             &lanes.collect::<Vec<_>>(),
         ),
     ];
+    parts.extend(render_waits(status));
     if status.mode == "observe" {
         let queued: u64 = status.lanes.iter().map(|it| it.would_queue).sum();
         let shed: u64 = status.lanes.iter().map(|it| it.would_reject).sum();
@@ -98,6 +99,37 @@ fn render(status: &Status) -> String {
         ));
     }
     parts.join("\n")
+}
+
+/// The reasons for which requests have waited.
+fn render_waits(status: &Status) -> Vec<String> {
+    let total = |wait: &WaitStatus| wait.waiting + wait.admitted + wait.rejected + wait.cancelled;
+    let seen = status.waits.iter().filter(|wait| total(wait) > 0);
+    let rows = Vec::from_iter(seen.map(|wait| {
+        [
+            wait.reason.clone(),
+            wait.waiting.to_string(),
+            wait.admitted.to_string(),
+            wait.rejected.to_string(),
+            wait.cancelled.to_string(),
+        ]
+    }));
+    let mut parts = Vec::new();
+    if !rows.is_empty() {
+        let header = [
+            "WAIT REASON",
+            "WAITING",
+            "ADMITTED",
+            "REJECTED",
+            "CANCELLED",
+        ];
+        parts.push(table(header, &rows));
+    }
+    let queued: u64 = status.lanes.iter().map(|lane| lane.queued).sum();
+    if queued > status.waits.iter().map(total).sum::<u64>() {
+        parts.push("note: requests have waited at a replica whose release does not report why; upgrade it\n".to_owned());
+    }
+    parts
 }
 
 /// `None` unless an apiserver's limit is known.
@@ -130,6 +162,28 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_reasons_that_occurred_are_printed_and_missing_ones_are_noted() {
+        let status = |queued: u64| {
+            let status = json!({
+                "cluster": "prod", "policy": "default", "overloaded": false, "endpoints": [], "clients": [],
+                "lanes": [{"lane": "workload", "running": 0, "waiting": 1, "admitted": 2, "queued": queued, "rejected": 3}],
+                "waits": [
+                    {"reason": "limit", "waiting": 0, "admitted": 0, "rejected": 0, "cancelled": 0},
+                    {"reason": "unknown-size", "waiting": 1, "admitted": 2, "rejected": 3, "cancelled": 4},
+                ],
+            });
+            render(&serde_json::from_value(status).unwrap())
+        };
+        let text = status(10);
+        let rows = text
+            .lines()
+            .skip_while(|line| !line.starts_with("WAIT REASON"));
+        let words = Vec::from_iter(rows.skip(1).flat_map(str::split_whitespace));
+        assert_eq!(words, ["unknown-size", "1", "2", "3", "4"]);
+        assert!(status(11).contains("does not report why"));
+    }
 
     #[test]
     fn memory_and_notes_are_printed_only_if_the_gateway_reports_them() {

@@ -46,6 +46,7 @@ fn register_seats(observe: impl Fn(&'static str, Read)) {
     observe("sluice_overload_rejected_total", |it| {
         per_lane(it, |lane| lane.rejected)
     });
+    observe("sluice_overload_waits_total", ended_waits);
     observe("sluice_overload_would_queue_total", |it| {
         per_lane(it, |lane| lane.would_queue)
     });
@@ -113,6 +114,25 @@ fn per_lane(status: &Status, value: fn(&LaneStatus) -> u64) -> Vec<Reading> {
     let cluster = ("cluster", status.cluster.as_str());
     let read = |it: &LaneStatus| reading(value(it), &[cluster, ("lane", &it.lane)]);
     status.lanes.iter().map(read).collect()
+}
+
+fn ended_waits(status: &Status) -> Vec<Reading> {
+    let mut readings = Vec::new();
+    for wait in &status.waits {
+        for (result, count) in [
+            ("admitted", wait.admitted),
+            ("rejected", wait.rejected),
+            ("cancelled", wait.cancelled),
+        ] {
+            let labels = [
+                ("cluster", status.cluster.as_str()),
+                ("reason", wait.reason.as_str()),
+                ("result", result),
+            ];
+            readings.push(reading(count, &labels));
+        }
+    }
+    readings
 }
 
 fn of_etcd(status: &Status, value: fn(&EtcdStatus) -> Option<u64>) -> Vec<Reading> {

@@ -229,6 +229,11 @@ const SEATS_BY_ENDPOINT: Rows = rows("endpoint subset", SEATS, Order::AsReported
 const SEATS_BY_LANE: Rows = rows("lane", SEATS, Order::AsReported);
 const SEATS_BY_CLIENT: Rows = rows("client", SEATS, Order::Descending("seats waiting"));
 const SEATS_BY_NAMESPACE: Rows = rows("namespace", SEATS, Order::Descending("demand"));
+const WAITS_BY_REASON: Rows = rows(
+    "reason",
+    &[("waiting admitted rejected cancelled", Sum)],
+    Order::AsReported,
+);
 /// All replicas read the same database.
 const ETCD: Fields = &[
     ("sizeBytes growthBytesPerSecond", Max),
@@ -266,6 +271,7 @@ const OVERLOAD: Rows = rows(
         ("mode", Unless("enforce")),
         ("endpoints", Rule::Rows(&SEATS_BY_ENDPOINT)),
         ("lanes", Rule::Rows(&SEATS_BY_LANE)),
+        ("waits", Rule::Rows(&WAITS_BY_REASON)),
         ("clients", Rule::Rows(&SEATS_BY_CLIENT)),
         ("namespaces", Rule::Rows(&SEATS_BY_NAMESPACE)),
         ("demand", Sum),

@@ -210,6 +210,19 @@ fn an_anomaly_has_the_reason_of_its_highest_factor() {
 }
 
 #[test]
+fn waits_add_up_by_reason() {
+    let wait = |reason: &str, count: u64| json!({"reason": reason, "waiting": count, "admitted": count, "rejected": count, "cancelled": count});
+    let parts = [
+        // An earlier release reports none.
+        json!({"items": [{"cluster": "prod"}]}),
+        json!({"items": [{"cluster": "prod", "waits": [wait("limit", 1), wait("reserve", 2)]}]}),
+        json!({"items": [{"cluster": "prod", "waits": [wait("reserve", 4)]}]}),
+    ];
+    let expected = json!([wait("limit", 1), wait("reserve", 6)]);
+    assert_eq!(merge("overload", &parts)["items"][0]["waits"], expected);
+}
+
+#[test]
 fn an_apiserver_has_the_least_room_that_any_replica_has_read() {
     let overload = |apiserver: Value, held: &[&str], count: u64| {
         let memory = json!({
