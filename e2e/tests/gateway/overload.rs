@@ -119,6 +119,7 @@ async fn a_flood_is_shed_tripped_and_released_while_others_are_served() {
                 if String::from_utf8_lossy(&response.body).contains("times its fair share") {
                     return (served, shed);
                 }
+                assert!(String::from_utf8_lossy(&response.body).contains("(wait reason: "));
                 shed += 1;
             }
         });
@@ -145,8 +146,7 @@ async fn a_flood_is_shed_tripped_and_released_while_others_are_served() {
     };
     tokio::time::timeout(LIMIT, probing).await.unwrap();
     assert!(outcomes.iter().any(|it| it.0 > 0) && outcomes.iter().any(|it| it.1 > 0));
-    let rejected = r#"sluice_overload_rejected_total{cluster="main",lane="workload"}"#;
-    assert!(stack.gateway.metric(rejected).await > 0.0);
+    each_rejection_has_a_reason(&stack).await;
 
     audited(&stack, &["flooder", "overload/default", "429"]).await;
     audited(&stack, &["breaker.trip", "client/flooder", "system:sluice"]).await;
@@ -177,6 +177,32 @@ async fn a_flood_is_shed_tripped_and_released_while_others_are_served() {
     webhooks::creates_that_wait_for_admission_give_their_seats_back(&stack).await;
     webhooks::lists_that_wait_for_conversion_give_their_seats_back(&stack).await;
     webhooks::the_status_names_a_webhook_that_fails_every_create(&stack).await;
+}
+
+/// The flood's lists wait at their gate until one has ended, and then for seats.
+async fn each_rejection_has_a_reason(stack: &Stack) {
+    let rejected = r#"sluice_overload_rejected_total{cluster="main",lane="workload"}"#;
+    let rejected = stack.gateway.metric(rejected).await;
+    let mut explained = 0.0;
+    for reason in ["limit", "unknown-size", "slow-reader", "hung-lists"] {
+        let labels = format!(r#"cluster="main",reason="{reason}",result="rejected""#);
+        let series = format!("sluice_overload_waits_total{{{labels}}}");
+        let count = stack.gateway.metric(&series).await;
+        if count > 0.0 {
+            let annotation = format!(r#""sluice.io/wait-reason":"{reason}""#);
+            audited(stack, &["flooder", r#""code":429"#, &annotation]).await;
+        }
+        explained += count;
+    }
+    assert!(
+        rejected > 0.0 && explained >= rejected,
+        "{explained} of {rejected}"
+    );
+    audited(
+        stack,
+        &["flooder", r#""code":200"#, "sluice.io/wait-reason"],
+    )
+    .await;
 }
 
 async fn aggregated_apis_take_no_seats(stack: &mut Stack, user: &Client) {
