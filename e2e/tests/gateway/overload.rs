@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
 mod memory;
+mod shared_object;
 mod watches;
 mod webhooks;
 
@@ -174,6 +175,7 @@ async fn a_flood_is_shed_tripped_and_released_while_others_are_served() {
     std::fs::write(stack.rules.join("limits.yaml"), patient).unwrap();
     aggregated_apis_take_no_seats(&mut stack, &user).await;
     watches::plain_watches_get_a_bookmark_that_no_client_sees(&user).await;
+    shared_object::only_real_changes_take_turns(&stack, &user).await;
     webhooks::creates_that_wait_for_admission_give_their_seats_back(&stack).await;
     webhooks::lists_that_wait_for_conversion_give_their_seats_back(&stack).await;
     webhooks::the_status_names_a_webhook_that_fails_every_create(&stack).await;

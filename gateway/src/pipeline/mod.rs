@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Gateway::resolve  parse -> route -> readiness -> upload -> authenticate
-//! Gateway::stack    limit -> reauthenticate -> dispatch -> health checks -> cache -> leases -> guards -> bin -> overload -> forward | embedded API server
+//! Gateway::stack    limit -> reauthenticate -> dispatch -> health checks -> cache -> leases -> guards -> bin -> shared object -> overload -> forward | embedded API server
 //! ```
 //! A stage passes the exchange on or rejects the request. A layer that responds by itself, such as
 //! the cache, calls `Exchange::respond` instead of its inner service. Either way the response body
@@ -33,6 +33,7 @@ mod reauthenticate;
 mod reauthentication;
 mod retired_cas;
 mod route;
+mod shared_object;
 mod span;
 mod trace;
 mod upload;
@@ -72,6 +73,7 @@ use open_streams::OpenStreams;
 use overload::Queued;
 use reauthenticate::Reauthenticate;
 use route::{Features, route};
+use shared_object::InTurn;
 use trace::{Ids, Trace};
 
 /// Serves every request of a process.
@@ -186,7 +188,7 @@ impl Gateway {
         );
         let recorder = self.recorder.clone();
         let memory = Arc::clone(&self.options.memory);
-        let upstream = backend::service(Renewing(Guarded(Saving(Queued(Dispatch)))));
+        let upstream = backend::service(Renewing(Guarded(Saving(InTurn(Queued(Dispatch))))));
         let upstream = health_checks::bounded(cache::cached(upstream));
         ServiceBuilder::new()
             .map_response(compress_watch)

@@ -28,7 +28,7 @@ use super::last_wait::LastWait;
 use super::queue::{self, QueueWait, payload_of};
 use super::{held_write, object_size};
 
-fn caller_of<'a>(
+pub(super) fn caller_of<'a>(
     verdict: &'a authn::Caller,
     client: SocketAddr,
     rules: &'a rules::Admission,

@@ -5,8 +5,8 @@
 //! of the gateway's own trivial requests (`probes`) and the speed of large lists (`transfers`). A
 //! request that only waits at an apiserver gives its seats back (`activity`). Requests beyond the
 //! limits wait by lane and fairly between clients (`queue`), for a bounded time and a known
-//! reason (`wait_reason`). `pool` holds that state under one lock.
-//! `etcd` protects the database's space, and `memory` the apiservers' memory.
+//! reason (`wait_reason`). `pool` holds that state under one lock. The patches of a
+//! crowd take turns at their object (`shared_objects`). `etcd` protects the database's space, and `memory` the apiservers' memory.
 
 mod activity;
 mod aggregated;
@@ -26,6 +26,7 @@ mod permit;
 mod pool;
 mod probes;
 mod queue;
+mod shared_objects;
 mod sizes;
 mod status;
 mod transfers;
@@ -63,6 +64,8 @@ pub use object_reads::ObjectRead;
 pub use observe::WouldQueue;
 pub use permit::Permit;
 use pool::{Arrival, Estimate, Joined, Pool, Ranks};
+pub use shared_objects::Patch;
+use shared_objects::SharedObjects;
 use sizes::ObjectQuery;
 pub use sizes::Payload;
 pub(crate) use sluice_core::cost::ListCost;
@@ -233,6 +236,7 @@ pub struct Overload {
     control_plane: Mutex<ControlPlaneLimits>,
     space: Mutex<etcd::Space>,
     memory: Mutex<memory::Budget>,
+    shared_objects: Mutex<SharedObjects>,
     /// When each count without a result began, by collection.
     event_counts: Mutex<HashMap<u64, Instant>>,
     /// When an object may next be read for its size, by resource.
@@ -281,6 +285,7 @@ impl Overload {
             control_plane: Mutex::default(),
             space: Mutex::default(),
             memory: Mutex::default(),
+            shared_objects: Mutex::default(),
             main: Arc::new(Mutex::new(Pool::new(settings.max_wait, now))),
             settings: ArcSwap::from_pointee(settings),
             aggregated: ArcSwap::default(),
@@ -457,7 +462,8 @@ impl Overload {
         // wakes it.
         let loaded = self.loaded.notified();
         let is_idle = self.pools().iter().all(|(_, it)| it.lock().is_idle());
-        if is_idle && !self.memory.lock().needs_ticks() {
+        let has_waiting_patch = self.shared_objects.lock().waiting > 0;
+        if is_idle && !has_waiting_patch && !self.memory.lock().needs_ticks() {
             loaded.await;
         }
     }
@@ -471,6 +477,7 @@ impl Overload {
             serving.extend(usable);
         }
         self.memory.lock().tick(&serving, now);
+        self.shared_objects.lock().tick(now);
     }
 
     /// The endpoints that are due for a probe; to be called after each [`Overload::tick`]. The caller

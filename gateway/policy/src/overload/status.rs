@@ -190,11 +190,29 @@ impl Overload {
                 rows.entry(*reason).or_default().add(*counts);
             }
         }
+        let objects = self.shared_objects.lock();
+        let patches = rows.entry(WaitReason::SharedObject).or_default();
+        patches.waiting = objects.waiting as u64;
+        patches.add(objects.counts);
+        drop(objects);
         let row = |reason: &WaitReason| WaitStatus {
             reason: reason.as_str().to_owned(),
             ..rows.remove(reason).unwrap_or_default()
         };
         WaitReason::ALL.iter().map(row).collect()
+    }
+
+    /// Patches wait for their object outside of the pools, and all are workloads.
+    fn add_waiting_patches(&self, lanes: &mut [LaneStatus]) {
+        let objects = self.shared_objects.lock();
+        let counts = objects.counts;
+        let waiting = objects.waiting as u64;
+        let is_workload = |lane: &&mut LaneStatus| lane.lane == Lane::Workload.as_str();
+        if let Some(lane) = lanes.iter_mut().find(is_workload) {
+            lane.waiting += waiting;
+            lane.queued += waiting + counts.admitted + counts.rejected + counts.cancelled;
+            lane.rejected += counts.rejected;
+        }
     }
 
     /// The current limits, queues and counters.
@@ -245,6 +263,7 @@ impl Overload {
                 waiting_requests: flow.waiting as u64,
             }));
         }
+        self.add_waiting_patches(&mut status.lanes);
         // This comes after the lanes, so that every request that they count as queued has a reason.
         status.waits = self.waits();
         let demands = flows.iter().map(|flow| (&*flow.user, flow.demand));

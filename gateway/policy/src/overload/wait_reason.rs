@@ -27,6 +27,8 @@ pub enum WaitReason {
     SlowReader,
     /// It could start, but an earlier request of its client cannot.
     ClientQueue,
+    /// It is a patch of an object that a crowd of other patches changes.
+    SharedObject,
 }
 
 impl WaitReason {
@@ -39,6 +41,7 @@ impl WaitReason {
         Self::HungLists,
         Self::SlowReader,
         Self::ClientQueue,
+        Self::SharedObject,
     ];
 
     /// Its name in messages, audit events, metrics and the admin API.
@@ -53,6 +56,7 @@ impl WaitReason {
             Self::HungLists => "hung-lists",
             Self::SlowReader => "slow-reader",
             Self::ClientQueue => "client-queue",
+            Self::SharedObject => "shared-object",
         }
     }
 
@@ -82,6 +86,9 @@ impl WaitReason {
             }
             Self::ClientQueue => {
                 "it was queued behind other requests of this client that cannot start, such as lists of a resource whose webhook hangs; retry later, and send fewer at once"
+            }
+            Self::SharedObject => {
+                "too many patches of this object are waiting, and an apiserver can only store them one after another; patch it less often, or give each writer an object of its own"
             }
         }
     }

@@ -41,7 +41,7 @@ use slow_readers::SlowReaders;
 /// How long a watch of one object or a write of a CRD may wait. The watch has no deadline and no
 /// cheaper form, so shedding it only makes it come back. A chart sends all its CRDs at once, and
 /// would sleep after a 429 while the apiserver is idle. An apiserver allows a request as long.
-const LONG_WAIT: Duration = Duration::from_secs(60);
+pub(super) const LONG_WAIT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counts {
