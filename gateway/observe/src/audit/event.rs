@@ -67,7 +67,7 @@ pub struct Event {
     pub waited: Option<Duration>,
     /// The last reason for which the overload policy made it wait, in a word.
     pub wait_reason: Option<&'static str>,
-    /// The key of the bucket that rejected it, which all clients of that bucket share.
+    /// The name of the bucket that rejected it, or else of all that it drew from, separated by spaces.
     pub bucket: Option<Arc<str>>,
     /// The flow rule that matched.
     pub rule: Option<Arc<str>>,

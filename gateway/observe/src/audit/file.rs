@@ -76,6 +76,11 @@ impl FileSink {
         })
     }
 
+    /// Its options, if it writes regular files, which can be read again.
+    pub(crate) fn rotated_options(&self) -> Option<&FileOptions> {
+        self.is_rotated.then_some(&self.options)
+    }
+
     fn line(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         self.text.clear();
         write(&mut self.text);
@@ -135,9 +140,7 @@ impl FileSink {
     }
 
     fn remove_surplus(&self) -> std::io::Result<()> {
-        let mut old = rotated(&self.options.path)?;
-        // Names sort by time.
-        old.sort();
+        let old = rotated_files(&self.options.path)?;
         let surplus = old.len().saturating_sub(self.options.backups_max);
         let removed = old.iter().take(surplus).map(std::fs::remove_file);
         // A file that cannot be removed does not keep the others from being removed.
@@ -289,7 +292,8 @@ fn rotated_name(path: &Path) -> PathBuf {
     ))
 }
 
-fn rotated(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+/// The rotated files of the log at `path`, oldest first.
+pub(crate) fn rotated_files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     let (stem, extension) = parts(path);
     let folder = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -306,5 +310,7 @@ fn rotated(path: &Path) -> std::io::Result<Vec<PathBuf>> {
             found.push(entry.path());
         }
     }
+    // Names sort by time.
+    found.sort();
     Ok(found)
 }

@@ -240,7 +240,14 @@ impl Serialize for Annotations<'_> {
         optional(out, "sluice.io/cache", event.cache)?;
         optional(out, "sluice.io/cost", event.cost.map(Text))?;
         optional(out, "sluice.io/rule", event.rule.as_deref())?;
+        optional(out, "sluice.io/bucket", event.bucket.as_deref())?;
+        optional(out, "sluice.io/wait-reason", event.wait_reason)?;
         optional(out, "sluice.io/refused-by", event.refused_by)?;
+        optional(
+            out,
+            "sluice.io/refused-by-rule",
+            flag(event.is_rejected_by_rule),
+        )?;
         optional(out, "sluice.io/tunnel-end", event.tunnel_end)?;
         optional(out, "sluice.io/trace-id", event.trace.map(Text))?;
         optional(out, "sluice.io/attempts", attempts)?;

@@ -8,20 +8,25 @@ mod backlog;
 mod event;
 mod file;
 mod format;
+mod losses;
 mod pending;
 mod policy;
 mod recorder;
 mod response;
 mod stored;
+mod view;
 
 pub use event::{AdminChange, Event, EventStage};
+pub(crate) use file::rotated_files;
 pub use file::{FileOptions, FileSink};
+pub(crate) use losses::Loss;
 pub use pending::StreamMeter;
 pub(crate) use pending::{Pending, Stream};
 pub use policy::Policy;
 pub use recorder::{Recorder, Sink, spawn};
 pub use response::{ResponsePrefix, ResponseSummary};
 pub use stored::StoredMeter;
+pub use view::EventView;
 
 #[cfg(test)]
 mod tests;

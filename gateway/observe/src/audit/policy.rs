@@ -97,6 +97,26 @@ impl Policy {
         Ok(())
     }
 
+    /// Describes the rules that leave finished requests out. An earlier rule may still log those.
+    pub(crate) fn omissions(&self) -> Vec<String> {
+        if self.omit_stages.contains(&Stage::ResponseComplete) {
+            return vec!["every request that has ended".to_owned()];
+        }
+        let mut omitted = Vec::new();
+        for rule in &self.rules {
+            let omits =
+                rule.level == Level::None || rule.omit_stages.contains(&Stage::ResponseComplete);
+            match (rule.describe(), omits) {
+                (Some(selection), true) => omitted.push(selection),
+                (Some(_), false) => {}
+                (None, true) => break,
+                (None, false) => return omitted,
+            }
+        }
+        omitted.push("every request that no rule logs".to_owned());
+        omitted
+    }
+
     /// Whether the event is written. The first matching rule decides.
     pub(super) fn selects(&self, event: &Event) -> bool {
         // kube-apiserver evaluates the policy before impersonation.
@@ -148,6 +168,22 @@ impl Rule {
         Ok(())
     }
 
+    /// What it matches, such as `users=a,b verbs=get`. `None` if that is every request.
+    fn describe(&self) -> Option<String> {
+        let resources = Vec::from_iter(self.resources.iter().flat_map(GroupResources::names));
+        let terms = [
+            ("users", &self.users),
+            ("groups", &self.user_groups),
+            ("verbs", &self.verbs),
+            ("resources", &resources),
+            ("namespaces", &self.namespaces),
+            ("paths", &self.non_resource_urls),
+        ];
+        let given = terms.iter().filter(|(_, values)| !values.is_empty());
+        let given = given.map(|(key, values)| format!("{key}={}", values.join(",")));
+        Some(Vec::from_iter(given).join(" ")).filter(|text| !text.is_empty())
+    }
+
     fn is_for_resources(&self) -> bool {
         !self.resources.is_empty() || !self.namespaces.is_empty()
     }
@@ -178,6 +214,22 @@ impl Rule {
 }
 
 impl GroupResources {
+    /// Such as `leases.coordination.k8s.io`, with the names of its objects in parentheses.
+    fn names(&self) -> Vec<String> {
+        let mut suffix = match self.group.as_deref() {
+            None | Some("") => String::new(),
+            Some(group) => format!(".{group}"),
+        };
+        if !self.resource_names.is_empty() {
+            suffix += &format!("({})", self.resource_names.join(","));
+        }
+        if self.resources.is_empty() {
+            return vec![format!("*{suffix}")];
+        }
+        let resources = self.resources.iter();
+        resources.map(|it| format!("{it}{suffix}")).collect()
+    }
+
     fn matches(&self, info: &RequestInfo) -> bool {
         let group = self.group.as_deref().unwrap_or_default();
         let resource = info.resource();

@@ -15,6 +15,7 @@ use sluice_core::status::{Refusal, Stage};
 
 use super::backlog::{self, Backlog, Charge};
 use super::event::{AdminChange, Event, EventStage};
+use super::losses::{Loss, Losses};
 use super::pending::{Pending, StreamMeter};
 use super::stored::{LastWrites, StoredMeter};
 
@@ -82,6 +83,9 @@ struct Shared {
     dropped: AtomicU64,
     /// See [`Recorder::last_loss`].
     last_loss: Mutex<Option<Instant>>,
+    losses: Losses,
+    /// The losses to the limit on unauthenticated clients.
+    unauthenticated_losses: Losses,
     backlog: Backlog,
     /// Whether a sink lost events of the last batch.
     is_failing: AtomicBool,
@@ -223,6 +227,7 @@ impl Recorder {
             {
                 pending.add_failed_authentication();
             }
+            self.shared.unauthenticated_losses.add(1, clock::wall());
             return Err("too many unauthenticated requests");
         }
         // A lost end would leave a watch open in the profiles for ever. There is at most one such
@@ -284,6 +289,24 @@ impl Recorder {
         later.max(*self.shared.last_loss.lock())
     }
 
+    /// When events were lost, other than to the limit on unauthenticated clients.
+    pub(crate) fn losses(&self) -> Vec<Loss> {
+        let mut losses = self.shared.losses.all();
+        losses.extend(
+            self.shared
+                .next
+                .get()
+                .into_iter()
+                .flat_map(Recorder::losses),
+        );
+        losses
+    }
+
+    /// When events were lost to that limit, which only the first recorder applies.
+    pub(crate) fn unauthenticated_losses(&self) -> Vec<Loss> {
+        self.shared.unauthenticated_losses.all()
+    }
+
     /// Why events are being lost, unless only those of unauthenticated clients are.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
@@ -296,10 +319,15 @@ impl Recorder {
     /// Waits until everything handed over so far is written; for the end of the process and tests.
     /// Blocks, up to `limit`.
     pub fn flush(&self, limit: Duration) {
+        // A timeout is ignored, because a stuck writer must not keep the process from exiting.
+        self.is_flushed_within(limit);
+    }
+
+    /// As [`Recorder::flush`], and returns whether the writers have finished in time.
+    pub(crate) fn is_flushed_within(&self, limit: Duration) -> bool {
         let (done, wait) = sync_channel(1);
         self.shared.hurry(Some(Message::Flush(done)));
-        // A timeout is ignored, because a stuck writer must not keep the process from exiting.
-        let _ = wait.recv_timeout(limit);
+        wait.recv_timeout(limit).is_ok()
     }
 
     fn send(&self, message: Message, charge: Charge) {
@@ -344,8 +372,13 @@ impl Shared {
 
     /// Notes that the queue has refused an event, and returns the reason.
     fn overflow(&self) -> &'static str {
-        *self.last_loss.lock() = Some(clock::now());
+        self.note_loss(1);
         WRITER_IS_BEHIND
+    }
+
+    fn note_loss(&self, events: u64) {
+        *self.last_loss.lock() = Some(clock::now());
+        self.losses.add(events, clock::wall());
     }
 
     fn lose(&self, count: u64, why: &str) {
@@ -371,8 +404,9 @@ fn size(event: &Event) -> usize {
         .map(|(method, uri)| method.len() + uri.len());
     let agent = event.user_agent.as_ref().map(http::HeaderValue::len);
     let response = event.response.as_ref().map(|it| it.message.len());
+    let bucket = event.bucket.as_deref().map(str::len);
     EVENT_BYTES
-        + [info, raw, agent, response]
+        + [info, raw, agent, response, bucket]
             .into_iter()
             .flatten()
             .sum::<usize>()
@@ -389,6 +423,8 @@ pub fn spawn(sinks: Vec<Box<dyn Sink>>) -> std::io::Result<Recorder> {
         wakeup: Condvar::new(),
         dropped: AtomicU64::new(0),
         last_loss: Mutex::default(),
+        losses: Losses::default(),
+        unauthenticated_losses: Losses::default(),
         backlog: Backlog::default(),
         is_failing: AtomicBool::new(false),
         failure: Mutex::default(),
@@ -439,7 +475,7 @@ impl Writer {
             let lost: u64 = self.sinks.iter_mut().map(|sink| sink.take_lost()).sum();
             self.shared.is_failing.store(lost > 0, Ordering::Relaxed);
             if lost > 0 {
-                *self.shared.last_loss.lock() = Some(clock::now());
+                self.shared.note_loss(lost);
             }
             let failure = self.sinks.iter().find_map(|sink| sink.failure());
             // A sink that reports a failure has logged it, so its losses are only counted.

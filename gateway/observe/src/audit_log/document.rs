@@ -151,6 +151,16 @@ pub(super) struct Annotations<'a> {
     pub(super) cost: Option<Text<'a>>,
     #[serde(borrow, rename = "sluice.io/refused-by")]
     pub(super) refused_by: Option<Text<'a>>,
+    #[serde(borrow, rename = "sluice.io/refused-by-rule")]
+    pub(super) refused_by_rule: Option<Text<'a>>,
+    #[serde(borrow, rename = "sluice.io/endpoint")]
+    pub(super) endpoint: Option<Text<'a>>,
+    #[serde(borrow, rename = "sluice.io/rule")]
+    pub(super) rule: Option<Text<'a>>,
+    #[serde(borrow, rename = "sluice.io/bucket")]
+    pub(super) bucket: Option<Text<'a>>,
+    #[serde(borrow, rename = "sluice.io/wait-reason")]
+    pub(super) wait_reason: Option<Text<'a>>,
     #[serde(borrow, rename = "sluice.io/would-refuse")]
     pub(super) would_refuse: Option<Text<'a>>,
     #[serde(borrow, rename = "sluice.io/broken-off")]

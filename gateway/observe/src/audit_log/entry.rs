@@ -45,8 +45,7 @@ impl<'a> Entry<'a> {
 pub(super) struct Tracker {
     /// A count for each ID, because clients may choose theirs.
     open: HashMap<u64, u32, RandomState>,
-    /// Reused for every URI.
-    buffer: BytesMut,
+    parser: UriParser,
 }
 
 impl Tracker {
@@ -60,7 +59,7 @@ impl Tracker {
         if event.user.is_empty() {
             return Ok(());
         }
-        let info = self.parse(event)?;
+        let info = self.parser.parse(&event.verb, &event.uri, event.code)?;
         let phase = match event.user.as_str() {
             // An apiserver logs only the start of a 401.
             UNAUTHENTICATED_CLIENT => Some(Phase::Whole),
@@ -107,9 +106,18 @@ impl Tracker {
         }
         Some(Phase::End)
     }
+}
 
-    fn parse(&mut self, event: &Record) -> Result<RequestInfo, Skip> {
-        let method = match event.verb.as_str() {
+/// Parses the requests of a log.
+#[derive(Default)]
+pub(super) struct UriParser {
+    /// Reused for every URI.
+    buffer: BytesMut,
+}
+
+impl UriParser {
+    pub(super) fn parse(&mut self, verb: &str, uri: &str, code: u32) -> Result<RequestInfo, Skip> {
+        let method = match verb {
             "get" | "list" | "watch" | "proxy" => Method::GET,
             "create" | "post" => Method::POST,
             "update" | "put" => Method::PUT,
@@ -119,21 +127,21 @@ impl Tracker {
             _ => Method::OPTIONS,
         };
         let mut headers = HeaderMap::new();
-        let info = self.parse_uri(&method, &[&event.uri], &headers)?;
+        let info = self.parse_uri(&method, &[uri], &headers)?;
         // A log has no headers, but rules match a tunnel under both `get` and `create`.
         if matches!(info.subresource(), "exec" | "attach" | "portforward")
-            || (info.is_proxied() && event.code == 101)
+            || (info.is_proxied() && code == 101)
         {
             headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
             headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
-            return self.parse_uri(&method, &[&event.uri], &headers);
+            return self.parse_uri(&method, &[uri], &headers);
         }
-        if event.verb != "watch" || !info.is_resource() || info.verb() == Verb::Watch {
+        if verb != "watch" || !info.is_resource() || info.verb() == Verb::Watch {
             return Ok(info);
         }
         // The log has dropped the query. Only the path form makes a watch of a named object.
         let version = format!("/{}/", info.version());
-        let (before, after) = event.uri.split_once(&version).unwrap_or((&event.uri, ""));
+        let (before, after) = uri.split_once(&version).unwrap_or((uri, ""));
         self.parse_uri(&method, &[before, &version, "watch/", after], &headers)
     }
 

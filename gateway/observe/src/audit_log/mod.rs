@@ -3,6 +3,8 @@
 //! `input` unpacks files, `text` splits them, and `document` finds the events. All events are then
 //! sorted by time, so the result depends neither on their order nor on how files divide or repeat
 //! them. A request with several stages counts once. Memory does not grow with the log.
+//!
+//! [`search`] reads only a running gateway's own files, whose order it knows.
 
 mod document;
 mod entry;
@@ -10,6 +12,7 @@ mod gke;
 mod input;
 mod ordered;
 mod record;
+pub mod search;
 mod skip;
 mod sort;
 mod table;
