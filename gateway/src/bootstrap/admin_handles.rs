@@ -22,6 +22,7 @@ use super::store_slot::StoreSlot;
 use super::{gauges, monitoring};
 use crate::admin::{AdminHandles, AuditSink, ConfigView, HealthChecks, Probe, STORE_LOADING};
 use crate::control::{ControlHandle, Reloaded};
+use crate::live::status::Statuses;
 use crate::snapshot::{Destination, RoutingSnapshot, Target};
 
 const UNLISTED_FIX: &str = "the cluster does not list this apiserver, so start it; if it was removed on purpose, drop it with `sluice init --renew --remove-replica HOST`, or delete its URL from spec.endpoints, and run `sluice push`";
@@ -38,6 +39,7 @@ pub(super) fn handles(
     let flows = Arc::clone(&snapshot);
     let endpoints = Arc::clone(&snapshot);
     let absent = Arc::clone(&components.absent_apiservers);
+    let checks = Arc::clone(&components.checks);
     let clusters = Arc::clone(&snapshot);
     AdminHandles {
         roles: Arc::new(monitoring::roles(&components.config, &snapshot)),
@@ -51,7 +53,7 @@ pub(super) fn handles(
                 .flat_map(|route| route.flows.flows())
                 .collect()
         }),
-        endpoints: Arc::new(move || endpoints_json(&endpoints.load(), &absent)),
+        endpoints: Arc::new(move || endpoints_json(&endpoints.load(), &absent, &checks)),
         profiles: Arc::new(move || profiles.rows_by_client(clock::wall())),
         metrics: Arc::new(move || {
             let active = clusters.load();
@@ -231,12 +233,23 @@ fn can_serve(has_api: bool, clusters: &[ClusterHealth]) -> Result<(), ClustersNo
     }
 }
 
-fn endpoints_json(snapshot: &RoutingSnapshot, absent: &AbsentApiservers) -> Value {
+fn endpoints_json(
+    snapshot: &RoutingSnapshot,
+    absent: &AbsentApiservers,
+    checks: &Statuses,
+) -> Value {
     let mut items = Vec::new();
     for cluster in gauges::clusters(snapshot) {
         for (view, usage) in cluster.endpoints().iter().zip(cluster.endpoint_use()) {
             let fix = endpoint_fix(&cluster, view);
-            items.push(endpoint_json(&cluster, view, &usage, fix.as_deref()));
+            let version = endpoint_version(checks, &cluster.name(), &view.id);
+            items.push(endpoint_json(
+                &cluster,
+                view,
+                &usage,
+                fix.as_deref(),
+                version,
+            ));
         }
         for view in absent.of(&cluster) {
             let usage = EndpointUse {
@@ -246,10 +259,16 @@ fn endpoints_json(snapshot: &RoutingSnapshot, absent: &AbsentApiservers) -> Valu
                 writes: EjectionState::Admitting,
             };
             let fix = Some(absent_apiservers::FIX);
-            items.push(endpoint_json(&cluster, &view, &usage, fix));
+            items.push(endpoint_json(&cluster, &view, &usage, fix, None));
         }
     }
     json!(items)
+}
+
+fn endpoint_version(checks: &Statuses, cluster: &str, endpoint: &str) -> Option<String> {
+    let checks = checks.lock();
+    let (_, status) = checks.iter().find(|(name, _)| name == cluster)?;
+    status.versions.lock().get(endpoint).cloned()
 }
 
 /// What to do about an endpoint that is down.
@@ -271,6 +290,7 @@ fn endpoint_json(
     view: &EndpointView,
     usage: &EndpointUse,
     fix: Option<&str>,
+    version: Option<String>,
 ) -> Value {
     let EndpointView {
         id,
@@ -287,6 +307,7 @@ fn endpoint_json(
     json!({
         "cluster": cluster.name(),
         "endpoint": id,
+        "version": version,
         "probe": match probe {
             ProbeState::Ready => "ready",
             ProbeState::Unready => "unready",

@@ -33,6 +33,7 @@ mod sessions;
 mod stalled_sets;
 pub(crate) mod status;
 pub(crate) mod token;
+mod versions;
 
 use std::fmt;
 use std::sync::Arc;

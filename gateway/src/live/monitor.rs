@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use super::status::Status;
 use super::{
     Logged, Needs, Session, admission, certificates, identity, kept_claims, published_cas,
-    published_headers, rights, service, settings, subject, unusable, visit_all,
+    published_headers, rights, service, settings, subject, unusable, versions, visit_all,
 };
 use crate::direct_api::Api;
 use crate::publish::Setup;
@@ -204,6 +204,8 @@ impl Monitor {
             .iter()
             .filter_map(|visit| visit.connect_failure.clone());
         *self.status.connect_failures.lock() = failures.collect();
+        let versions = Box::pin(versions::of(&visits)).await;
+        *self.status.versions.lock() = versions;
         let Some(Session { api, user }) = visits.iter().find_map(|it| it.session.as_ref()) else {
             return;
         };

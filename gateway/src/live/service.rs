@@ -30,8 +30,7 @@ const AGENTS_NEED_IT: &str = "k3s and RKE2 agents find their servers through the
 
 /// Whether the cluster runs k3s or RKE2.
 pub(crate) async fn has_agents(api: &Api) -> Result<bool, Error> {
-    let version = api.client().get(Path::fixed("/version")).await?;
-    let version = text(&version, "/gitVersion");
+    let version = super::versions::read(api).await?;
     Ok(version.contains("+k3s") || version.contains("+rke2"))
 }
 

@@ -1,5 +1,6 @@
 //! The current results of a running gateway's checks, for the metrics and `sluice status`.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -25,6 +26,8 @@ pub(crate) struct Status {
     pub(crate) missing_cas: Mutex<Vec<Finding>>,
     /// The endpoints that work only as long as their open connections last.
     pub(crate) connect_failures: Mutex<Vec<Finding>>,
+    /// The Kubernetes version of each endpoint that has told it in the last round.
+    pub(crate) versions: Mutex<HashMap<Arc<str>, String>>,
     /// What the `kubernetes` Service lists.
     pub(crate) service: Mutex<Listing>,
     /// Why this replica, although it can serve, cannot publish itself in the `kubernetes` Service.

@@ -46,16 +46,16 @@ pub(super) fn problems(list: &Value) -> Vec<(SectionName, Line)> {
     lines.chain(mass_deletions::notes(list)).collect()
 }
 
-/// Names the replicas only if their versions differ.
-fn versions(all: &[Readiness]) -> String {
+/// Takes servers with their versions, and names the servers only if those differ.
+fn versions<'a>(all: impl Iterator<Item = (&'a str, Option<&'a str>)>) -> String {
     let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for replica in all {
-        let version = replica.version.as_deref().unwrap_or("unknown");
-        names.entry(version).or_default().push(&replica.name);
+    for (name, version) in all {
+        let version = version.unwrap_or("unknown");
+        names.entry(version).or_default().push(name);
     }
-    let texts = names.iter().map(|(version, replicas)| match names.len() {
+    let texts = names.iter().map(|(version, servers)| match names.len() {
         1 => format!(", version {version}"),
-        _ => format!("; version {version} on {}", replicas.join(", ")),
+        _ => format!("; version {version} on {}", servers.join(", ")),
     });
     texts.collect()
 }
@@ -68,7 +68,8 @@ pub(super) fn replicas(all: &[Readiness], mut missing: Vec<String>) -> Vec<Line>
         .filter_map(|it| Some(format!("{}: {}", it.name, it.problem.as_ref()?)));
     let unready: Vec<_> = unready.collect();
     let count = format!("{} of {} ready", all.len() - unready.len(), all.len());
-    let count = Line::new(!unready.is_empty(), count + &versions(all));
+    let versions = versions(all.iter().map(|it| (&*it.name, it.version.as_deref())));
+    let count = Line::new(!unready.is_empty(), count + &versions);
     // `/readyz` needs no credentials, so a ready replica can still have rejected ours.
     missing.dedup();
     let problems = if unready.is_empty() { missing } else { unready };
@@ -84,12 +85,18 @@ pub(super) struct Endpoint {
     probe: String,
     probe_fault: Option<String>,
     probe_fix: Option<String>,
+    version: Option<String>,
 }
 
 /// Endpoints that are ejected or drained appear among the breakers.
 pub(super) fn apiservers(list: List<Endpoint>) -> Vec<Line> {
     let all = list.items.len();
     let is_down = |row: &Endpoint| !matches!(row.probe.as_str(), "ready" | "unjudged");
+    let up = list.items.iter().filter(|row| !is_down(row));
+    // Gateways of earlier releases report none.
+    let has_versions = up.clone().any(|row| row.version.is_some());
+    let up = up.filter(|_| has_versions);
+    let versions = versions(up.map(|row| (&*row.endpoint, row.version.as_deref())));
     let down = list.items.into_iter().filter(is_down).map(|row| {
         let why = row
             .probe_fault
@@ -104,7 +111,8 @@ pub(super) fn apiservers(list: List<Endpoint>) -> Vec<Line> {
     let mut lines: Vec<_> = down.collect();
     let ready = all - lines.len();
     if all > 0 {
-        lines.insert(0, Line::new(ready < all, format!("{ready} of {all} ready")));
+        let count = format!("{ready} of {all} ready{versions}");
+        lines.insert(0, Line::new(ready < all, count));
     }
     lines
 }
