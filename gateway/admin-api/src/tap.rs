@@ -1,4 +1,8 @@
 //! The lines of `GET /admin/v1/tap`. Their comments appear in the OpenAPI document.
+//!
+//! With `since` or `until`, the route searches the audit log. It sends the requests in the order of
+//! their ends, with progress lines between them, then one coverage line, and then it ends. A search
+//! that ends without that line is incomplete.
 
 #![expect(missing_docs, reason = "the names are those of the JSON fields")]
 
@@ -13,6 +17,37 @@ pub enum TapLine {
     Request(Box<TapEntry>),
     /// Matching requests that were left out since the last such line.
     Dropped { dropped: u64 },
+    /// How far a search has come. It is sent at least once a second.
+    Progress { progress: SearchProgress },
+    /// The last line of a search.
+    Coverage { coverage: Box<SearchCoverage> },
+}
+
+/// How far a search of the audit log has come.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SearchProgress {
+    pub read_bytes: u64,
+    /// The size of the part of the log that has to be read. 0 until that is known.
+    pub total_bytes: u64,
+    /// The end of the last request that was read, in RFC 3339 format.
+    pub reached: Option<String>,
+}
+
+/// What a search could see. Its result is complete only if `gaps` and `omitted` are empty.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SearchCoverage {
+    /// Whether the gateway has audit files. If not, `gaps` says why.
+    pub searched: bool,
+    /// How far back the log reaches, in RFC 3339 format. Null if it is empty.
+    pub oldest: Option<String>,
+    /// The number of requests that were found.
+    pub matched: u64,
+    /// Why requests of that time may be missing, such as lost events. Each is a sentence.
+    pub gaps: Vec<String>,
+    /// The requests that the audit policy leaves out, one phrase for each of its rules.
+    pub omitted: Vec<String>,
 }
 
 /// A request that has ended, or a long-running one that has started.
@@ -42,6 +77,12 @@ pub struct TapEntry {
     pub rejected_by: Option<String>,
     /// The guard that denied it.
     pub guard: Option<String>,
+    /// The name of the bucket that rejected it, or else of all that it drew from, separated by spaces.
+    pub bucket: Option<String>,
+    /// The last reason for which overload protection made it wait.
+    pub wait_reason: Option<String>,
+    /// The message of an error response, if the gateway has an audit log.
+    pub message: Option<String>,
     pub cache: Option<String>,
     /// The apiserver that it was last sent to. Null if the gateway responded by itself.
     pub endpoint: Option<String>,

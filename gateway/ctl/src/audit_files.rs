@@ -10,7 +10,7 @@ use super::output::note;
 use super::progress::Progress;
 
 /// A smaller log is read before a progress bar could be seen.
-const QUIET_BYTES_MAX: u64 = 16 << 20;
+pub(crate) const QUIET_BYTES_MAX: u64 = 16 << 20;
 
 /// Files that are named in warnings of one kind.
 const FILES_NAMED_MAX: usize = 10;

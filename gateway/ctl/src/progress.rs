@@ -34,16 +34,24 @@ impl Progress {
         if self.phase.lock().is_none() {
             self.begin(phase, unit, Some(total));
         }
+        if let Some(phase) = self.phase.lock().as_ref().filter(|_| total > 0) {
+            phase.bar.set_length(total);
+        }
         self.at(done, 0);
+    }
+
+    /// Hides the bar while `print` writes to the terminal.
+    pub(crate) fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
+        match self.phase.lock().as_ref() {
+            Some(phase) => phase.bar.suspend(print),
+            None => print(),
+        }
     }
 }
 
 impl Report for Progress {
     fn say(&self, text: &str) {
-        match self.phase.lock().as_ref() {
-            Some(phase) => phase.bar.suspend(|| note(text)),
-            None => note(text),
-        }
+        self.suspend(|| note(text));
     }
 
     fn begin(&self, phase: &str, unit: &'static str, total: Option<u64>) {

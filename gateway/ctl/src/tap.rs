@@ -1,23 +1,38 @@
-//! `sluice tap`: prints the requests of a running gateway as they end.
+//! `sluice tap`: prints the requests of a running gateway as they end, or searches its audit log.
+
+mod period;
+mod rows;
+mod summary;
 
 use std::error::Error;
 use std::io::{ErrorKind, Write as _};
 use std::num::NonZeroU64;
 
+use jiff::Timestamp;
 use serde::Deserialize as _;
 use serde_json::Value;
-use sluice_admin_api::tap::{TapEntry, TapLine};
-use sluice_core::text::printable;
+use sluice_admin_api::tap::TapLine;
+use sluice_core::runtime::clock;
 use sluice_observe::profile::UNAUTHENTICATED_CLIENT;
 
+use self::period::Period;
+use self::rows::Rows;
+use self::summary::Summary;
 use super::admin_client::with_query;
-use super::audit_files::warn;
-use super::output::{OutputFormat, json_line, note, structured};
+use super::fleet::TapError;
+use super::output::{OutputFormat, note};
 use super::{ConnectionArgs, clusters};
 
 /// The arguments of `sluice tap`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct TapArgs {
+    /// Search the audit logs from this time on: an age such as 10m, a local time such as 14:03 or
+    /// '2026-03-01 14:03', or RFC 3339.
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
+    /// Search the audit logs up to this time. 14:03 includes that whole minute.
+    #[arg(long, value_name = "TIME")]
+    until: Option<String>,
     /// Only this user. Repeatable; * matches any text, and --user=-NAME excludes.
     #[arg(long, value_name = "NAME")]
     user: Vec<String>,
@@ -45,6 +60,12 @@ pub struct TapArgs {
     /// Only these status codes, such as 429,5xx.
     #[arg(long, value_delimiter = ',')]
     code: Vec<String>,
+    /// Only requests that these rules, breakers or guards decided or counted, such as limits/lists.
+    #[arg(long, value_delimiter = ',', value_name = "NAME")]
+    rule: Vec<String>,
+    /// Only requests that drew from this bucket of a limit, or that it rejected.
+    #[arg(long, value_name = "KEY")]
+    bucket: Vec<String>,
     /// Only requests that the gateway rejected.
     #[arg(long)]
     rejected: bool,
@@ -62,7 +83,7 @@ pub struct TapArgs {
 }
 
 impl TapArgs {
-    fn path(&self) -> String {
+    fn path(&self, period: Option<&Period>) -> String {
         // The requests that profiles count under this name have no user.
         let unauthorized = ["401".to_owned()];
         let client = if self.user == [UNAUTHENTICATED_CLIENT] && self.code.is_empty() {
@@ -70,7 +91,11 @@ impl TapArgs {
         } else {
             ("user", self.user.as_slice())
         };
+        let since = period.and_then(|it| it.since).map(|it| it.to_string());
+        let until = period.and_then(|it| it.until).map(|it| it.to_string());
         let lists = [
+            ("since", since.as_slice()),
+            ("until", until.as_slice()),
             client,
             ("group", &self.group),
             ("verb", &self.verb),
@@ -79,6 +104,8 @@ impl TapArgs {
             ("userAgent", &self.user_agent),
             ("cluster", &self.cluster),
             ("endpoint", &self.endpoint),
+            ("rule", &self.rule),
+            ("bucket", &self.bucket),
             ("code", &self.code),
             ("slowerThan", self.slower_than.as_slice()),
         ];
@@ -90,13 +117,15 @@ impl TapArgs {
     }
 }
 
-/// Prints requests until the count is reached or standard output is closed.
+/// Prints requests until the count is reached, a search is over, or standard output is closed.
 ///
 /// # Errors
-/// If the stream cannot be opened, or ends.
+/// If the stream cannot be opened, a live one ends, or a search is incomplete.
 pub async fn run(args: TapArgs) -> Result<(), Box<dyn Error>> {
+    let now = Timestamp::UNIX_EPOCH.checked_add(clock::wall())?;
+    let period = Period::read(args.since.as_deref(), args.until.as_deref(), now)?;
     let admin = args.connection.open_all()?;
-    let path = args.path();
+    let path = args.path(period.as_ref());
     // Together, so that a replica that is down delays the start only once.
     let (lines, known) = tokio::join!(
         Box::pin(admin.tap(&path)),
@@ -108,96 +137,57 @@ pub async fn run(args: TapArgs) -> Result<(), Box<dyn Error>> {
     for name in &args.cluster {
         clusters::warn_if_unknown(name, &known);
     }
-    let only_cluster = known.first().filter(|_| known.len() == 1);
-    note("waiting for requests; Ctrl-C stops");
-    let mut header = (args.output == OutputFormat::Table)
-        .then(|| row(["TIME", "CODE", "TOOK", "USER", "VERB", "URI"]));
-    let mut printed = 0;
-    while args.count.is_none_or(|count| printed < count.get()) {
-        let line = lines.next().await?;
+    match &period {
+        Some(period) => note(format!("searching the audit log {period}")),
+        None => note("waiting for requests; Ctrl-C stops"),
+    }
+    let mut rows = Rows {
+        format: args.output,
+        only_cluster: known.first().filter(|_| known.len() == 1).cloned(),
+        shows_date: period.is_some(),
+        shows_replica: admin.single().is_none(),
+        shows_buckets: !args.rule.is_empty(),
+        has_header: false,
+    };
+    let mut summary = Summary::new(!args.bucket.is_empty());
+    while args
+        .count
+        .is_none_or(|count| summary.requests() < count.get())
+    {
+        let line = match lines.next().await {
+            Err(TapError::Finished) => return Ok(summary.finish()?),
+            line => line?,
+        };
         let text = |field| line.get(field).and_then(Value::as_str);
+        let replica = text("replica");
         if let Some(notice) = text("notice") {
-            warn(notice);
+            summary.add_notice(notice);
             continue;
         }
-        let mut entry = match TapLine::deserialize(&line)? {
-            TapLine::Request(entry) => entry,
+        match TapLine::deserialize(&line)? {
+            TapLine::Request(entry) => {
+                summary.add_request(&entry);
+                let row = rows.render(&entry, replica)?;
+                match summary.without_bar(|| std::io::stdout().write_all(row.as_bytes())) {
+                    // As in `sluice tap | head`.
+                    Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
+                    result => result?,
+                }
+            }
             TapLine::Dropped { dropped } => {
-                let of = text("replica").map(|it| format!(" of {it}"));
-                let of = of.unwrap_or_default();
+                let of = replica.map(|it| format!(" of {it}")).unwrap_or_default();
                 note(format!(
                     "{dropped} requests{of} were not shown; use a narrower filter"
                 ));
-                continue;
             }
-        };
-        if args.output == OutputFormat::Table && entry.cluster.as_ref() == only_cluster {
-            entry.cluster = None;
+            TapLine::Progress { progress } => summary.add_progress(replica, progress),
+            TapLine::Coverage { coverage } => summary.add_coverage(replica, *coverage),
         }
-        let row = render(args.output, &entry, text("replica"))?;
-        let row = header.take().unwrap_or_default() + &row;
-        match std::io::stdout().write_all(row.as_bytes()) {
-            // As in `sluice tap | head`.
-            Err(error) if error.kind() == ErrorKind::BrokenPipe => break,
-            result => result?,
-        }
-        printed += 1;
+    }
+    if period.is_some() {
+        summary.stop_early();
     }
     Ok(())
-}
-
-fn render(
-    format: OutputFormat,
-    entry: &TapEntry,
-    replica: Option<&str>,
-) -> serde_json::Result<String> {
-    let mut value = serde_json::to_value(entry)?;
-    if let Some((fields, replica)) = value.as_object_mut().zip(replica) {
-        fields.insert("replica".to_owned(), replica.into());
-    }
-    Ok(match format {
-        OutputFormat::Json => json_line(&value),
-        OutputFormat::Yaml => format!("---\n{}", structured(format, &value).unwrap_or_default()),
-        OutputFormat::Table => table_row(entry, replica),
-    })
-}
-
-fn table_row(entry: &TapEntry, replica: Option<&str>) -> String {
-    let took = match entry.duration_seconds {
-        _ if entry.stage == "started" => "open".to_owned(),
-        seconds if seconds < 1.0 => format!("{:.1}ms", seconds * 1000.0),
-        seconds => format!("{seconds:.1}s"),
-    };
-    // The stage of a guard's denial is `authz`, which reads like a denial by RBAC.
-    let by_guard = entry.guard.as_ref().map(|_| "guard".to_owned());
-    let rejected_by = by_guard.or_else(|| entry.rejected_by.clone());
-    let notes = [
-        ("endpoint", &entry.endpoint),
-        ("cluster", &entry.cluster),
-        ("rejected-by", &rejected_by),
-        ("rule", &entry.rule),
-        ("cache", &entry.cache),
-        ("impersonator", &entry.impersonator),
-        ("replica", &replica.map(str::to_owned)),
-    ];
-    let notes = notes.map(|(key, value)| value.as_ref().map(|it| format!("  {key}={it}")));
-    let uri: String = std::iter::once(entry.uri.clone())
-        .chain(notes.into_iter().flatten())
-        .collect();
-    row([
-        entry.time.split('T').nth(1).unwrap_or_default(),
-        &entry.code.to_string(),
-        &took,
-        entry.user.as_deref().unwrap_or("-"),
-        &entry.verb,
-        &uri,
-    ])
-}
-
-/// A stream cannot know its widest cell, so the widths are fixed.
-fn row(cells: [&str; 6]) -> String {
-    let [time, code, took, user, verb, uri] = cells.map(printable);
-    format!("{time:<13}  {code:<4}  {took:>7}  {user:<32}  {verb:<6}  {uri}\n")
 }
 
 #[cfg(test)]
@@ -214,7 +204,7 @@ mod tests {
     fn the_name_of_failed_authentications_selects_their_requests() {
         let path = |user: &str| {
             let line = <Line as clap::Parser>::try_parse_from(["tap", "--user", user]);
-            line.unwrap().args.path()
+            line.unwrap().args.path(None)
         };
         assert_eq!(path(UNAUTHENTICATED_CLIENT), "/admin/v1/tap?code=401");
         assert_eq!(path("jane"), "/admin/v1/tap?user=jane");

@@ -8,18 +8,15 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-use jiff::Timestamp;
 use serde::Deserialize;
-use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
 use sluice_recycle_bin::{Bins, admin};
 
 use super::AdminHandles;
 use super::access::Caller;
-use super::answer::{
-    bad_request, done, duration, internal_error, items, json, read, refusal, refuse,
-};
+use super::answer::{done, internal_error, items, json, read, refusal, refuse};
 use super::handles::AuditSink;
+use super::query::time;
 
 #[derive(Clone)]
 struct Handles {
@@ -64,22 +61,6 @@ fn filter(uri: &Uri, caller: &Caller) -> Result<admin::Filter, Refusal> {
         name: query.name,
         kind: query.kind,
         user: query.user,
-    })
-}
-
-/// Reads a time, or how long ago it was.
-fn time(field: &str, text: &str) -> Result<Option<Timestamp>, Refusal> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    let ago = || {
-        let wall = clock::wall().saturating_sub(duration(field, text).ok()?);
-        Timestamp::UNIX_EPOCH.checked_add(wall).ok()
-    };
-    text.parse().ok().or_else(ago).map(Some).ok_or_else(|| {
-        bad_request(format!(
-            "{field}: {text:?} is neither a time nor an age; write 2026-03-01T14:00:00Z, 30m or 2h"
-        ))
     })
 }
 

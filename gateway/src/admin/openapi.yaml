@@ -199,8 +199,8 @@ paths:
   /admin/v1/tap:
     get:
       operationId: tapRequests
-      summary: Stream requests as they end
-      description: A request must match every parameter. A parameter that is repeated matches any of its values. A verb, resource or endpoint that can match nothing gets 400.
+      summary: Stream requests as they end, or search the audit log
+      description: A request must match every parameter. A parameter that is repeated matches any of its values. A verb, resource or endpoint that can match nothing gets 400, but a search accepts an endpoint that is gone.
       parameters:
       - { name: user, in: query, schema: &strings { type: array, items: { type: string } }, description: &as-rule As in the match of a rate rule. }
       - { name: group, in: query, schema: *strings, description: *as-rule }
@@ -210,12 +210,16 @@ paths:
       - { name: userAgent, in: query, schema: *strings, description: *as-rule }
       - { name: cluster, in: query, schema: *strings }
       - { name: endpoint, in: query, schema: *strings, description: The URL of the apiserver that a request was last sent to. }
+      - { name: rule, in: query, schema: *strings, description: "The rule, breaker, guard or policy that decided, or a rule that counted the request. The last part of its name is enough." }
+      - { name: bucket, in: query, schema: *strings, description: "The name of a limit's bucket that rejected or counted the request." }
+      - { name: since, in: query, schema: { type: string }, description: "Searches the audit log for the requests that arrived or ended from this time on. A time in RFC 3339, or an age such as 2h." }
+      - { name: until, in: query, schema: { type: string }, description: "As since, up to this time. Default: now." }
       - { name: code, in: query, schema: *strings, description: "A status code such as 429, or a class such as 5xx." }
       - { name: rejected, in: query, schema: { type: boolean }, description: Only requests that the gateway rejected. }
       - { name: slowerThan, in: query, schema: &duration { $ref: "#/components/schemas/Duration" } }
       responses:
         "200":
-          description: One JSON object per line, until the gateway shuts down.
+          description: One JSON object per line, until the gateway shuts down. A search ends with a coverage line, and is incomplete without it.
           content: { application/x-ndjson: { schema: { $ref: "#/components/schemas/TapLine" } } }
         default: *error
   /admin/v1/explain:
@@ -493,6 +497,7 @@ components:
       properties:
         cluster: *string
         endpoint: *string
+        version: { type: [string, "null"], description: "Its Kubernetes version, as of the last 15 seconds." }
         probe: { enum: [ready, unready, unjudged, unprobed, refusing] }
         probeFault: { type: [string, "null"], description: Why the health check fails. }
         probeFix: { type: [string, "null"], description: What to do about an endpoint that is down. }

@@ -1,13 +1,15 @@
 //! Starts the audit writer with its sinks: the client profiles, the live request stream
-//! (`/admin/v1/tap`), the report and the log file.
+//! (`/admin/v1/tap`), the report and the log file, which the tap can search.
 
 use sluice_config::{Audit, AuditFailure, GatewayConfig};
+use sluice_core::runtime::clock;
 use sluice_observe::audit::{self, FileOptions, FileSink, Policy, Recorder, Sink};
+use sluice_observe::audit_log::search::OwnFiles;
 use sluice_observe::profile::Profiles;
 use sluice_observe::report::Collector;
 
 use super::BootstrapError;
-use crate::admin::tap::Tap;
+use crate::admin::tap::{Log, Searches, Tap};
 use crate::control::audit_policy;
 
 pub(super) fn start(
@@ -15,7 +17,7 @@ pub(super) fn start(
     profiles: &Profiles,
     tap: &Tap,
     collector: &Collector,
-) -> Result<Recorder, BootstrapError> {
+) -> Result<(Recorder, Searches), BootstrapError> {
     let mut sinks: Vec<Box<dyn Sink>> = Vec::new();
     if config.profiles.enabled {
         sinks.push(Box::new(profiles.sink()));
@@ -26,6 +28,7 @@ pub(super) fn start(
         sinks.push(Box::new(collector.clone()));
     }
     let mut recorder = audit::spawn(sinks)?;
+    let mut log = Log::Off;
     if let Some(audit) = &config.audit {
         let Audit {
             path,
@@ -48,13 +51,16 @@ pub(super) fn start(
             path,
             source,
         })?;
+        let files = OwnFiles::of(&sink);
         let file = audit::spawn(vec![Box::new(sink)])?;
         recorder = recorder.followed_by(file.blocking(blocks)).blocking(blocks);
+        let own = files.map(|files| files.written_by(recorder.clone(), clock::wall()));
+        log = own.map_or(Log::Stream, Log::Files);
     }
     if config.profiles.enabled {
         profiles.follow(&recorder);
     }
-    Ok(recorder)
+    Ok((recorder, Searches::new(log)))
 }
 
 fn read_policy(config: &GatewayConfig) -> Result<Option<Policy>, BootstrapError> {

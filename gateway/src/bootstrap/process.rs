@@ -193,6 +193,7 @@ struct BaseComponents<'a> {
     limits: Limits,
     profiles: SavedProfiles,
     tap: admin::tap::Tap,
+    searches: admin::tap::Searches,
     collector: Collector,
     recorder: Recorder,
     telemetry: Arc<Telemetry>,
@@ -212,12 +213,15 @@ impl<'a> BaseComponents<'a> {
         let profiles = SavedProfiles::open(config, is_dev);
         let tap = admin::tap::Tap::default();
         let collector = report::collector();
+        let (recorder, searches) =
+            super::audit::start(config, &profiles.profiles, &tap, &collector)?;
         Ok(BaseComponents {
             config,
             is_dev,
-            recorder: super::audit::start(config, &profiles.profiles, &tap, &collector)?,
+            recorder,
             profiles,
             tap,
+            searches,
             collector,
             limits: limits.map_or_else(|| new_limits(config), Ok)?,
             telemetry: Arc::new(Telemetry::new()?),
@@ -379,10 +383,11 @@ impl<'a> BaseComponents<'a> {
 
         let (report, report_routes) =
             SavedReport::serve(config, self.collector, snapshot, &self.recorder, stop);
+        let tap_routes = admin::tap::routes(self.tap, self.searches, self.stop_admin.clone());
         let routes = report_routes
             .merge(components.admin_routes(&handles, &self.profiles))
             .merge(self.profiles.serve(telemetry, stop))
-            .merge(admin::tap::routes(self.tap, self.stop_admin.clone()));
+            .merge(tap_routes);
         let admin = admin.zip(admin_tls).map(|(listener, tls)| {
             let router = admin::router(handles, routes);
             let tls = Arc::new(move || tls.current());

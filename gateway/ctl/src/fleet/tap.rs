@@ -1,21 +1,27 @@
 //! The taps of all replicas as one stream.
 //!
 //! Each line gains the field `replica`. A line with `notice` reports that a replica has left the
-//! stream or joined it.
+//! stream or joined it. A search of the audit logs has an end, and no replica joins it later.
+
+mod search;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use http::StatusCode;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use serde_json::{Value, json};
+use sluice_admin_api::query;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+use self::search::Search;
 use super::Fleet;
-use super::merge::put;
+use super::merge::{elements, put, text};
 use super::replica::{self, Replica, ReplicaOutcome, describe};
 use crate::admin_client::AdminClientError;
 
@@ -36,25 +42,49 @@ pub(crate) enum TapError {
     NotTap,
     #[error("the gateway closed the stream; it is shutting down")]
     Closed,
+    #[error("the gateway has stopped responding")]
+    Silent,
+    #[error("the search has ended")]
+    Finished,
 }
 
 /// The lines of one gateway, or of all replicas.
 pub(crate) enum TapLines {
-    One { body: Incoming, pending: Vec<u8> },
+    One(LineReader),
     Merged(mpsc::Receiver<Value>),
+    /// Ends with [`TapError::Finished`].
+    Search(Search),
 }
 
 impl TapLines {
-    fn of(body: Incoming) -> Self {
+    pub(crate) async fn next(&mut self) -> Result<Value, TapError> {
+        match self {
+            TapLines::One(lines) => lines.next().await,
+            TapLines::Merged(lines) => lines.recv().await.ok_or(TapError::Closed),
+            TapLines::Search(search) => search.next().await.ok_or(TapError::Finished),
+        }
+    }
+}
+
+/// Splits one response into lines.
+pub(crate) struct LineReader {
+    body: Incoming,
+    pending: Vec<u8>,
+}
+
+impl LineReader {
+    fn new(body: Incoming) -> Self {
         let pending = Vec::new();
-        TapLines::One { body, pending }
+        LineReader { body, pending }
     }
 
-    pub(crate) async fn next(&mut self) -> Result<Value, TapError> {
-        let (body, pending) = match self {
-            TapLines::One { body, pending } => (body, pending),
-            TapLines::Merged(lines) => return lines.recv().await.ok_or(TapError::Closed),
-        };
+    fn into_stream(self) -> search::Lines {
+        let next = |mut lines: Self| async { Some((lines.next().await, lines)) };
+        futures_util::stream::unfold(self, next).boxed()
+    }
+
+    async fn next(&mut self) -> Result<Value, TapError> {
+        let LineReader { body, pending } = self;
         loop {
             if let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = pending.drain(..=end).collect();
@@ -72,17 +102,26 @@ impl TapLines {
 impl Fleet {
     /// Fails only if no replica starts a tap.
     pub(crate) async fn tap(&self, path: &str) -> Result<TapLines, AdminClientError> {
-        if self.single().is_some() {
-            return Ok(TapLines::of(self.stream(path).await?));
-        }
         let replicas = self.replicas().await;
-        let opened = join_all(replicas.iter().map(|it| open(it, path))).await;
+        let is_search = parameters(path).any(|key| key == "since" || key == "until");
+        let mut opened = join_all(replicas.iter().map(|it| open(it, path))).await;
+        if self.single().is_some()
+            && let Some(only) = opened.pop_if(|it| it.is_err() || !is_search)
+        {
+            return Ok(TapLines::One(LineReader::new(only?)));
+        }
         let is_failure = opened.iter().all(Result::is_err);
         let opened = replicas.into_iter().zip(opened);
         if is_failure {
             let outcomes =
                 opened.map(|(it, tap)| ReplicaOutcome::new(&it, tap.map(|_| Value::Null)));
             return Err(replica::failure(outcomes.collect()));
+        }
+        if is_search {
+            return Ok(TapLines::Search(Search::new(opened.map(|(it, tap)| {
+                let lines = tap.map(|body| LineReader::new(body).into_stream());
+                (it.name.clone(), lines.map_err(|error| describe(&error)))
+            }))));
         }
         let (lines, merged) = mpsc::channel(QUEUE_MAX);
         let mut taps = Taps {
@@ -98,8 +137,31 @@ impl Fleet {
     }
 }
 
+/// The names of the query's parameters.
+fn parameters(path: &str) -> impl Iterator<Item = String> {
+    let pairs = path.parse().ok().and_then(|uri| query::pairs(&uri).ok());
+    pairs.into_iter().flatten().map(|(key, _)| key)
+}
+
 async fn open(replica: &Replica, path: &str) -> Result<Incoming, AdminClientError> {
-    Ok(replica.open(path).await?.into_body())
+    let mut error = match replica.open(path).await {
+        Ok(response) => return Ok(response.into_body()),
+        Err(error) => error,
+    };
+    if let AdminClientError::Refused { code, message, .. } = &mut error
+        && *code == StatusCode::BAD_REQUEST
+        && let Some(key) = lacking_parameter(replica, path).await
+    {
+        *message = format!("the gateway's release has no `{key}` in its tap; upgrade it");
+    }
+    Err(error)
+}
+
+/// The first parameter that the replica's own description of the route does not have.
+async fn lacking_parameter(replica: &Replica, path: &str) -> Option<String> {
+    let document = replica.get("/admin/v1/openapi.json").await.ok()?;
+    let known = elements(document.pointer("/paths/~1admin~1v1~1tap/get/parameters")?);
+    parameters(path).find(|key| known.iter().all(|it| text(it, "name") != key))
 }
 
 struct Taps {
@@ -150,7 +212,7 @@ impl Taps {
 
 async fn read(replica: Arc<Replica>, body: Incoming, lines: mpsc::Sender<Value>) {
     let copy = async {
-        let mut own = TapLines::of(body);
+        let mut own = LineReader::new(body);
         loop {
             match own.next().await {
                 Ok(mut line) => {
