@@ -16,6 +16,7 @@ mod details;
 mod openapi;
 mod read_only;
 mod replicas;
+mod search;
 mod status;
 
 use std::path::Path;
