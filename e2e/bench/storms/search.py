@@ -4,6 +4,7 @@
 import argparse
 import http.client
 import json
+import re
 import signal
 import statistics
 import subprocess
@@ -24,6 +25,7 @@ OBJECTS = 10
 ONE_OBJECT = CORE + "/configmaps/item-{item}"
 # The reader that pauses leaves the cores to the search, and those that do not compete with it.
 READERS = {"one reader with pauses": (1, 0.01), "16 readers without a pause": (16, 0)}
+AUDIT_SECTION = re.compile(r"^audit:.*\n(?: .*\n)*", re.MULTILINE)
 LIMIT = """\
 apiVersion: sluice.io/v1alpha1
 kind: RateRules
@@ -36,9 +38,9 @@ def fill_log(bench: Bench, file_mib: int) -> FullLog:
     """Every later gateway of the site has this log."""
     plane = bench.plane
     directory = plane.dir / "audit"
-    with open(plane.dir / "site/sluice.yaml", "a") as config:
-        # A rotation during the measurement would remove the oldest file.
-        config.write(f"audit: {{path: {directory}/audit.log, maxSize: 100GiB}}\n")
+    config = plane.dir / "site/sluice.yaml"
+    # A rotation during the measurement would remove the oldest file.
+    config.write_text(AUDIT_SECTION.sub("", config.read_text()) + f"audit: {{path: {directory}/audit.log, maxSize: 100GiB}}\n")
     (plane.dir / "site/rules/00-limits.yaml").write_text(LIMIT)
     steps = [get(ONE_OBJECT, modulo=OBJECTS), patch(ONE_OBJECT, {"data": {"round": "{round}"}}, OBJECTS), get(CORE + "/configmaps?limit=500")]
     tokens = bench.tokens.of_account(NAMESPACE, "worker")
