@@ -55,7 +55,7 @@ verify-scripts:
 	cd e2e/bench/fleet && python3 -B -m unittest --buffer capacity_test
 	cd e2e/bench/storms && python3 -B -m unittest verdicts_test
 	cd e2e/bench && python3 -B -m unittest harness.comparison_test
-	if e2e/parts/has-go.sh >/dev/null; then cd e2e/bench/load && CGO_ENABLED=0 go test -trimpath -gcflags=all=-dwarf=false ./workloads; fi
+	if e2e/parts/has-go.sh >/dev/null; then cd e2e/bench/load && CGO_ENABLED=0 go test -trimpath -gcflags=all=-dwarf=false ./workloads ./read-load; fi
 
 verify-deps:
 	"$$(.ci/tool.sh cargo-deny)" --locked check --config .ci/deny.toml bans licenses
