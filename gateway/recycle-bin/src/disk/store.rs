@@ -5,6 +5,7 @@
 
 use std::collections::HashSet;
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -36,6 +37,9 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(10 * 60);
 /// Cascades of another process's deletions are joined to them if they are at most this old.
 const RELINK_FOR: Duration = Duration::from_secs(10 * 60);
 
+/// File systems round their times by less than this, so any later change gets another time.
+const SETTLED_AFTER: Duration = Duration::from_secs(2);
+
 /// The files of one cluster's recycle bin.
 pub struct Store {
     pub(super) directory: PathBuf,
@@ -53,6 +57,27 @@ pub struct Store {
 struct LastScan {
     ended: Instant,
     took: Duration,
+    /// The directory's state, if another scan would find nothing new for as long as that lasts.
+    settled: Option<Stamp>,
+}
+
+/// Changes when a file of a directory is added or removed. Unlike the time of modification, no
+/// program can set it back.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Stamp {
+    inode: u64,
+    changed: Duration,
+}
+
+impl Stamp {
+    fn of(directory: &Path) -> Option<Self> {
+        let metadata = std::fs::metadata(directory).ok()?;
+        let seconds = metadata.ctime().try_into().ok()?;
+        Some(Stamp {
+            inode: metadata.ino(),
+            changed: Duration::new(seconds, metadata.ctime_nsec().try_into().ok()?),
+        })
+    }
 }
 
 pub(crate) struct Index {
@@ -194,23 +219,31 @@ impl Store {
         self.sweep().await;
     }
 
-    /// Scans the directory, unless that would take more than one part in `rest` of the time.
+    /// Scans the directory, unless it is unchanged or that would take more than one part in `rest`
+    /// of the time. With zero, it always does.
     pub(crate) async fn refresh(self: &Arc<Self>, rest: u32) -> io::Result<()> {
         let mut scanned = self.scanned.lock().await;
         if scanned.is_some_and(|last| last.ended.elapsed() < last.took * rest) {
             return Ok(());
         }
         let store = Arc::clone(self);
-        let took = tokio::task::spawn_blocking(move || store.scan()).await??;
+        let settled = scanned.and_then(|last| last.settled).filter(|_| rest > 0);
+        let scan = move || store.scan(settled, clock::wall());
+        let (took, settled) = tokio::task::spawn_blocking(scan).await??;
         *scanned = Some(LastScan {
             ended: Instant::now(),
             took,
+            settled,
         });
         Ok(())
     }
 
-    /// Returns how long it took to compare the directory with the catalog.
-    fn scan(&self) -> io::Result<Duration> {
+    /// Returns how long it took to compare the directory with the catalog, and the next `settled`.
+    fn scan(&self, settled: Option<Stamp>, now: Duration) -> io::Result<(Duration, Option<Stamp>)> {
+        let stamp = Stamp::of(&self.directory);
+        if stamp.is_some() && stamp == settled {
+            return Ok((Duration::ZERO, settled));
+        }
         let started = clock::now();
         // The catalog is read before the directory, so that a deletion that is saved during the
         // scan does not count as gone.
@@ -228,6 +261,8 @@ impl Store {
             self.index.lock().catalog.remove(name);
         }
         let took = clock::now().duration_since(started);
+        // A file that is not listed can still be completed, which does not change the directory.
+        let settled = stamp.filter(|it| new.is_empty() && it.changed + SETTLED_AFTER < now);
         for name in new {
             let index = self.index.lock();
             let is_known = index.hidden.contains(&name) || index.catalog.contains(name);
@@ -236,7 +271,7 @@ impl Store {
                 self.unreadable(name, &error);
             }
         }
-        Ok(took)
+        Ok((took, settled))
     }
 
     fn load(&self, name: Name) -> io::Result<()> {
@@ -300,6 +335,26 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_quiet_directory_whose_files_are_all_listed_is_not_scanned_again() {
+        let state = tempfile::tempdir().unwrap();
+        let store = Store::new(state.path(), "main");
+        let settled = |now| store.scan(None, now).unwrap().1;
+        let later = clock::wall() + Duration::from_secs(60);
+        assert!(settled(later).is_none());
+        std::fs::create_dir_all(&store.directory).unwrap();
+        let stamp = Stamp::of(&store.directory).unwrap();
+        assert!(settled(stamp.changed).is_none());
+        assert!(settled(later) == Some(stamp));
+
+        let unfinished = store.directory.join("00000000aa-0000000001.jsonl");
+        std::fs::write(unfinished, "").unwrap();
+        assert!(settled(later).is_none());
+        // With the current stamp, the file is not even seen.
+        let current = Stamp::of(&store.directory);
+        assert!(store.scan(current, later).unwrap().1 == current);
+    }
 
     #[tokio::test]
     async fn nothing_waits_for_a_stuck_disk_until_it_responds_again() {
