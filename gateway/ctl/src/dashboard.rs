@@ -18,6 +18,7 @@ use axum::extract::{ConnectInfo, Request, State};
 use axum::http::uri::Authority;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::serve::ListenerExt as _;
 use axum::{Router, middleware};
 use sha2::{Digest as _, Sha256};
 use sluice_admin_api::answer::read_bytes;
@@ -112,7 +113,11 @@ impl Proxy {
             .layer(middleware::from_fn(cross_site::reject))
             .with_state(Arc::new(self));
         let service = router.into_make_service_with_connect_info::<SocketAddr>();
-        axum::serve(tokio::net::TcpListener::from_std(listener)?, service).await
+        let listener = tokio::net::TcpListener::from_std(listener)?.tap_io(|stream| {
+            // Without the option, the socket is only slower.
+            let _ = stream.set_nodelay(true);
+        });
+        axum::serve(listener, service).await
     }
 
     /// The path and query to send to the admin API.

@@ -79,6 +79,11 @@ async fn serve_connection(
     acceptor: TlsAcceptor,
     watcher: Watcher,
 ) {
+    // A streamed response takes several writes, and Nagle's algorithm would hold each back until the
+    // client's delayed acknowledgment of the one before.
+    if let Err(error) = stream.set_nodelay(true) {
+        tracing::debug!(peer = %address, %error, "socket option not set");
+    }
     let handshake = tokio::time::timeout(HEADERS_TIMEOUT, acceptor.accept(stream));
     let Some(Ok(Ok(stream))) = slot.while_held(handshake).await else {
         tracing::debug!(peer = %address, "admin handshake failed");
