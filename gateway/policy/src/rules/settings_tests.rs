@@ -101,7 +101,7 @@ fn one_account_gets_a_bucket_for_each_source_and_agent() {
         assert!(
             refusal
                 .message
-                .ends_with("for each source address and user agent")
+                .contains("for each source address and user agent (bucket")
         );
     }
 }
