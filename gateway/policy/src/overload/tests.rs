@@ -92,11 +92,11 @@ impl Simulation {
     }
 
     /// A list of `resource`. Those with the same `label` have the same size.
-    fn selected(&self, label: u64) -> Box<ListCost> {
+    fn selected(&self, label: u64) -> ListCost {
         let resource = self.resource;
         let uri = format!("/apis/example.com/v1/kind{resource}s?labelSelector=label-{label}");
         let info = request(Method::GET, &uri);
-        Box::new(self.costs.estimate("prod", &info, self.now).unwrap())
+        self.costs.estimate("prod", &info, self.now).unwrap()
     }
 
     /// Sends a request of one seat, or else a list that has just been seen to have this cost.
@@ -104,7 +104,7 @@ impl Simulation {
         if cost == 1 {
             return self.join(client, source, lane, Estimate::OneSeat);
         }
-        let list = self.selected(cost);
+        let list = Box::new(self.selected(cost));
         list.record((cost - 1) * BYTES_PER_UNIT, self.now);
         self.join(client, source, lane, Estimate::List { list })
     }

@@ -9,7 +9,7 @@ impl Simulation {
 
     /// Sends a list whose size no response has shown.
     fn unseen_list(&mut self, client: u64) -> u64 {
-        let list = self.selected(0);
+        let list = Box::new(self.selected(0));
         let estimate = Estimate::List { list };
         self.join(client, 0, Lane::Workload, estimate).0
     }
