@@ -421,7 +421,10 @@ async fn a_filter_is_audited_listed_and_checked() {
 
     let client = fixture.client("oncall");
     for (name, warning) in [
-        ("alice", "replaces the trip with verb=create,delete"),
+        (
+            "alice",
+            "by oncall (until reset, verb=create,delete): \"x\"",
+        ),
         ("alcie", "did you mean \"alice\"?"),
     ] {
         let body = json!({"scope": "client", "name": name, "reason": "x"});

@@ -28,32 +28,11 @@ pub struct BreakerItem {
 impl BreakerItem {
     /// Its filter in a line; empty if it has none.
     pub fn filter_text(&self) -> String {
-        describe(&self.filter, self.heartbeats == Some(HeartbeatsWord::Stop))
+        let stops_heartbeats = self.heartbeats == Some(HeartbeatsWord::Stop);
+        self.filter.describe(stops_heartbeats)
     }
 
     pub(crate) fn spares_heartbeats(&self) -> bool {
         self.row.scope != "endpoint" && self.heartbeats != Some(HeartbeatsWord::Stop)
     }
-}
-
-/// A filter in the words of the command line.
-pub fn describe(filter: &BreakerFilter, stops_heartbeats: bool) -> String {
-    let lists = [
-        ("verb", &filter.verbs),
-        ("resource", &filter.resources),
-        ("namespace", &filter.namespaces),
-        ("user-agent", &filter.user_agents),
-        ("cluster", &filter.clusters),
-        ("source", &filter.sources),
-        ("allow-user", &filter.allow_users),
-        ("allow-group", &filter.allow_groups),
-    ];
-    let lists = lists.into_iter().filter(|(_, list)| !list.is_empty());
-    let mut words: Vec<_> = lists
-        .map(|(name, list)| format!("{name}={}", list.join(",")))
-        .collect();
-    words.extend(filter.close_watches.then(|| "close-watches".to_owned()));
-    words.extend(filter.stop_admins.then(|| "stop-admins".to_owned()));
-    words.extend(stops_heartbeats.then(|| "stop-heartbeats".to_owned()));
-    words.join(" ")
 }

@@ -11,7 +11,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use serde::{Deserialize, Deserializer};
-use sluice_admin_api::breakers::{BreakerItem, HeartbeatsWord, describe};
+use sluice_admin_api::breakers::{BreakerItem, HeartbeatsWord};
 use sluice_admin_api::syntax::{PatternKind, unmatchable_pattern};
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
@@ -212,7 +212,6 @@ impl Context {
         let scope = body.scope;
         let name = &body.name;
         let clusters = control.clusters();
-        let before = self.handles.manual.terms(scope, name);
         let mut warnings = Vec::new();
         let changed = if scope == Target::Endpoint {
             let endpoints = &self.handles.endpoint_breakers;
@@ -223,15 +222,10 @@ impl Context {
         } else {
             let manual = &self.handles.manual;
             self.ensure_exists(scope, name)
-                .and_then(|()| Ok(manual.change(scope, name, Action::trip(lasting), &terms)?))
+                .and_then(|()| Ok(manual.trip(scope, name, lasting, &terms)?))
+                .map(|replaced| warnings.extend(replaced))
         };
         let hint = self.hint(scope, name, &terms.filter);
-        if let Some(before) = before.filter(|it| it.filter != terms.filter) {
-            warnings.push(match describe(&before.filter, false).as_str() {
-                "" => "this replaces a trip without filters; other requests pass again".to_owned(),
-                filter => format!("this replaces the trip with {filter}"),
-            });
-        }
         // Only warnings, because a user can have any name.
         let name_term = std::slice::from_ref(name);
         for list in [
@@ -250,7 +244,7 @@ impl Context {
         let until = body.duration.as_ref();
         let until = until.map_or("until reset".to_owned(), |text| format!("for {text}"));
         let mut change = self.change("breaker.trip", scope, name, &body.reason);
-        change.how = match describe(&terms.filter, stops_heartbeats).as_str() {
+        change.how = match terms.filter.describe(stops_heartbeats).as_str() {
             "" => until,
             filter => format!("{until} ({filter})"),
         };

@@ -98,6 +98,7 @@ paths:
     post:
       operationId: tripBreaker
       summary: Open a breaker
+      description: This replaces an earlier trip of the same name, and `warnings` then names that one.
       requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/Trip" } } } }
       responses: &done
         "200": { description: Done, content: &status { application/json: { schema: { $ref: "#/components/schemas/Status" } } } }

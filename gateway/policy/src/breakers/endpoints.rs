@@ -118,12 +118,6 @@ impl Endpoints {
         Err(BreakerError::closed(Target::Endpoint, &url))
     }
 
-    fn change(&self, url: &str, action: Action, terms: &BreakerTerms) -> Result<(), BreakerError> {
-        let changed = self.manual.change(Target::Endpoint, url, action, terms);
-        self.reconcile();
-        changed.map_err(|it| BreakerError::Conflict(it.to_string()))
-    }
-
     /// Endpoints that outlier detection keeps some or all requests away from.
     fn ejected(&self) -> Vec<BreakerRow> {
         let row = |endpoint: EndpointState| {
@@ -186,13 +180,19 @@ impl EndpointBreakers for Endpoints {
                 ));
             }
         }
-        self.change(&url, Action::trip(lasting), &plain_terms(reason, by))?;
+        let terms = plain_terms(reason, by);
+        warnings.extend(self.manual.trip(Target::Endpoint, &url, lasting, &terms)?);
+        self.reconcile();
         Ok(warnings)
     }
 
     fn reset(&self, name: &str) -> Result<(), BreakerError> {
         let url = self.resolve_drained(name, "reset")?;
-        self.change(&url, Action::Reset, &plain_terms("", ""))
+        let terms = plain_terms("", "");
+        self.manual
+            .change(Target::Endpoint, &url, Action::Reset, &terms)?;
+        self.reconcile();
+        Ok(())
     }
 
     fn ramp(&self, name: &str, ramp: Ramp, by: &str) -> Result<(), BreakerError> {

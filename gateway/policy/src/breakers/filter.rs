@@ -67,6 +67,29 @@ impl BreakerFilter {
             .map(drop)
             .map_err(|it| it.to_string())
     }
+
+    /// The filter in the words of the command line; empty if it has no terms.
+    #[must_use]
+    pub fn describe(&self, stops_heartbeats: bool) -> String {
+        let lists = [
+            ("verb", &self.verbs),
+            ("resource", &self.resources),
+            ("namespace", &self.namespaces),
+            ("user-agent", &self.user_agents),
+            ("cluster", &self.clusters),
+            ("source", &self.sources),
+            ("allow-user", &self.allow_users),
+            ("allow-group", &self.allow_groups),
+        ];
+        let lists = lists.into_iter().filter(|(_, list)| !list.is_empty());
+        let mut words: Vec<_> = lists
+            .map(|(name, list)| format!("{name}={}", list.join(",")))
+            .collect();
+        words.extend(self.close_watches.then(|| "close-watches".to_owned()));
+        words.extend(self.stop_admins.then(|| "stop-admins".to_owned()));
+        words.extend(stops_heartbeats.then(|| "stop-heartbeats".to_owned()));
+        words.join(" ")
+    }
 }
 
 /// Why a filter is invalid.

@@ -4,6 +4,7 @@
 //! and the endpoint percentages in their cluster. Breakers that the process trips by itself have no
 //! record, and stay local. Bounds: the open breakers that [`Breakers`] allows, and those of `record`.
 
+mod replaced;
 mod targets;
 
 #[cfg(test)]
@@ -141,6 +142,25 @@ impl Manual {
         self.change_locked(&mut self.state.lock(), scope, name, action, terms)
     }
 
+    /// Trips a breaker for `lasting` or until it is reset, and returns a warning if that replaces
+    /// another trip. Follow it with [`Manual::keep`].
+    ///
+    /// # Errors
+    /// The name is invalid, or too many breakers are open.
+    pub fn trip(
+        &self,
+        scope: Target,
+        name: &str,
+        lasting: Option<Duration>,
+        terms: &BreakerTerms,
+    ) -> Result<Option<String>, BreakerFault> {
+        // The lock is held throughout, so that of two trips at once the later names the earlier.
+        let mut state = self.state.lock();
+        let replaced = self.replaced(&state, scope, name);
+        self.change_locked(&mut state, scope, name, Action::trip(lasting), terms)?;
+        Ok(replaced.and_then(|it| it.warning(terms, lasting)))
+    }
+
     /// Starts the ramp of a breaker that is not closed, with the terms that it has. Follow it with
     /// [`Manual::keep`].
     ///
@@ -179,7 +199,7 @@ impl Manual {
 
     /// The terms of a breaker that is not closed.
     #[must_use]
-    pub fn terms(&self, scope: Target, name: &str) -> Option<BreakerTerms> {
+    pub(super) fn terms(&self, scope: Target, name: &str) -> Option<BreakerTerms> {
         self.terms_locked(&self.state.lock(), scope, name)
     }
 
