@@ -22,7 +22,7 @@ use axum::serve::ListenerExt as _;
 use axum::{Router, middleware};
 use sha2::{Digest as _, Sha256};
 use sluice_admin_api::answer::read_bytes;
-use sluice_admin_api::{cross_site, dry_run};
+use sluice_admin_api::{cross_site, dry_run, ui};
 use sluice_core::status::{Refusal, Stage};
 use uuid::Uuid;
 
@@ -167,11 +167,13 @@ impl Proxy {
         let (parts, body) = request.into_parts();
         let body = read_bytes(body).await?;
         let response = match self.client.single() {
-            Some(client) => {
+            _ if target.starts_with("/ui") => Ok(page_file(&target).await),
+            // The fleet's tap also names what an older release lacks, and ends a search that hangs.
+            Some(client) if !target.starts_with("/admin/v1/tap") => {
                 let response = client.forward(parts.method, &target, body).await;
                 response.map(|it| it.map(Body::new))
             }
-            None => replicas::respond(&self.client, &parts.method, &target, &body).await,
+            _ => replicas::respond(&self.client, &parts.method, &target, &body).await,
         };
         let mut response = response.map_err(|error| {
             let code = StatusCode::BAD_GATEWAY;
@@ -187,6 +189,17 @@ impl Proxy {
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         Ok(response)
     }
+}
+
+/// The page comes from this binary. It then loads during an outage, and matches both the routes
+/// that are forwarded and the responses that are merged here.
+async fn page_file(target: &str) -> Response {
+    let mut request = Request::new(Body::empty());
+    *request.uri_mut() = target.parse().unwrap_or_default();
+    if request.uri().path() == "/ui" {
+        return Redirect::temporary("ui/").into_response();
+    }
+    ui::file(request).await
 }
 
 async fn handle(

@@ -1,14 +1,12 @@
-//! The dashboard proxy's responses when it stands for several replicas.
+//! The dashboard proxy's responses when it stands for several replicas, and its tap.
 
 use std::convert::Infallible;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::Request;
 use axum::http::{Method, StatusCode, header};
-use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::response::{IntoResponse as _, Response};
 use serde_json::json;
-use sluice_admin_api::ui;
 
 use crate::AdminClientError;
 use crate::fleet::{self, Fleet};
@@ -36,15 +34,6 @@ pub(super) async fn respond(
 }
 
 async fn read(fleet: &Fleet, path: &str, target: &str) -> Result<Response, AdminClientError> {
-    if path == "/ui" {
-        return Ok(Redirect::temporary("ui/").into_response());
-    }
-    if path.starts_with("/ui/") {
-        // The page comes from this binary, because it must match the responses that are merged here.
-        let mut request = Request::new(Body::empty());
-        *request.uri_mut() = path.parse().unwrap_or_default();
-        return Ok(ui::file(request).await);
-    }
     if path == "/admin/v1/tap" {
         let lines = futures_util::stream::unfold(fleet.tap(target).await?, |mut lines| async {
             let line = lines.next().await.ok()?;
