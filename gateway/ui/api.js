@@ -36,7 +36,8 @@ async function request(path, options) {
   }
   if (response.ok) return response;
   const body = await response.json().catch(() => null);
-  const message = body?.message ?? `Unexpected response with status ${response.status}.`;
+  // A change that has reached only some replicas can have warnings too.
+  const message = [body?.message ?? `Unexpected response with status ${response.status}.`, ...(body?.warnings ?? [])].join('\n');
   const isOutage = [401, 502].includes(response.status) || body?.reason === 'WrongAddress';
   throw new (isOutage ? Outage : Error)(message, { cause: response.status });
 }

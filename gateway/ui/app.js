@@ -3,8 +3,9 @@
 import { html, render, useEffect, useErrorBoundary, useState } from './html.js';
 import { useOutage, usePoll, useReplicas } from './api.js';
 import { badge, notice } from './components.js';
-import { IsReadOnly, READ_ONLY } from './dialog.js';
 import { keepFocus } from './focus.js';
+import { fullName } from './format.js';
+import { IsReadOnly, READ_ONLY } from './role.js';
 import { Bin } from './views/bin.js';
 import { Breakers } from './views/breakers.js';
 import { Cache } from './views/cache.js';
@@ -20,10 +21,10 @@ const OVERVIEW = { id: 'overview', title: 'Overview', view: Overview, hasControl
 const PAGES = [
   OVERVIEW,
   { id: 'clients', title: 'Clients', view: Clients, hasControls: true },
-  { id: 'tap', title: 'Live tap', view: Tap },
+  { id: 'tap', title: 'Live tap', view: Tap, hasControls: true },
   { id: 'rules', title: 'Rules and guards', view: Rules, hasControls: true },
   { id: 'breakers', title: 'Breakers', view: Breakers, hasControls: true },
-  { id: 'bin', title: 'Recycle bin', view: Bin },
+  { id: 'bin', title: 'Recycle bin', view: Bin, hasControls: true },
   { id: 'cache', title: 'Watch cache', view: Cache },
   { id: 'metastore', title: 'Metastore', view: Metastore },
 ];
@@ -79,9 +80,9 @@ function App() {
       ${page !== OVERVIEW && config.data?.rulesDiffer && notice('warn', 'The replicas have different rules.')}
       ${page !== OVERVIEW && config.data?.lastError
         && notice('warn', `The last reload failed, so the previous configuration is active.\n${config.data.lastError}`)}
-      <${IsReadOnly.Provider} value=${config.data?.readOnly ?? false}>
+      <${IsReadOnly.Provider} value=${config.data && Boolean(config.data.readOnly)}>
         <${Boundary} key=${fragment}>
-          <${name === null ? page.view : ClientDetail} name=${name} breakers=${breakers} rulesDigest=${config.data?.rulesDigest} />
+          <${name === null ? page.view : ClientDetail} name=${name && fullName(name)} breakers=${breakers} rulesDigest=${config.data?.rulesDigest} />
         <//>
       <//>
     </main>`;

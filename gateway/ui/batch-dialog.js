@@ -4,6 +4,7 @@ import { html, useEffect, useLayoutEffect, useRef, useState } from './html.js';
 import { call, streamLines } from './api.js';
 import { Card, empty, notice, twoLines } from './components.js';
 import { dateTime, exact } from './format.js';
+import { RestoreCommand } from './restore-command.js';
 import { table } from './table.js';
 
 /** @import { Batch, BatchObject, BatchVolume, Column } from './types.js' */
@@ -104,6 +105,7 @@ export function BatchDialog({ batch, summary, onClose }) {
       <div><h2 id="dialog-title">Batch ${batch.id}</h2><p class="text muted"><bdi>${summary}</bdi></p></div>
       <button onClick=${() => dialog.current?.close()}>Close</button>
     </header>
+    <${RestoreCommand} id=${batch.id} cluster=${batch.cluster} />
     ${error && notice('bad', error)}
     ${rows ? html`
       <input type="search" aria-label="Search" placeholder="Search kinds, namespaces and names" onInput=${(/** @type {any} */ event) => setSearch(event.target.value)} />

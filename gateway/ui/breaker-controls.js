@@ -1,9 +1,11 @@
 // The buttons and the dialog that trip, ramp and reset a breaker.
 
 import { html, useLayoutEffect, useRef, useState } from './html.js';
-import { post } from './api.js';
+import { post, usePoll } from './api.js';
 import { badge, notice } from './components.js';
-import { ChangeButton, field, showDialog } from './dialog.js';
+import { checkbox, field, showDialog } from './dialog.js';
+import { duration } from './format.js';
+import { OperatorButton } from './role.js';
 
 /** @import { Breaker, BreakerList } from './types.js' */
 /** @typedef {'trip' | 'ramp' | 'reset'} Action */
@@ -17,6 +19,14 @@ const EFFECTS = {
 };
 const DRAIN_EFFECT = 'Drains this apiserver: its requests go to the others.';
 const FILTERS = ['verbs', 'resources', 'namespaces', 'clusters', 'sources'];
+/** Terms that only a command or the API can add. The form offers to keep or drop each. */
+const OTHER_TERMS = /** @type {const} */ ([
+  ['userAgents', 'Only user agents'],
+  ['allowUsers', 'Except users'],
+  ['allowGroups', 'Except groups'],
+  ['stopAdmins', 'Reject administrators too'],
+  ['heartbeats', 'Reject heartbeats and leader election too'],
+]);
 
 /** The requests that a breaker is limited to, and its other terms. @param {Breaker} breaker */
 export function filterText({ verbs, resources, namespaces, clusters, sources, userAgents, allowUsers, allowGroups, closeWatches }) {
@@ -84,10 +94,10 @@ export function breakerBadges(list, target) {
 /** @param {BreakerList | undefined} list @param {Target} target @param {Breaker} [breaker] */
 export function breakerButtons(list, target, breaker = breakersOf(list, target)[0]) {
   const button = (/** @type {Action} */ action, label = TITLES[action]) =>
-    html`<${ChangeButton} key=${label} onClick=${() => openDialog(action, target, breaker)}>${label}<//>`;
+    html`<${OperatorButton} key=${label} onClick=${() => openDialog(action, target, breaker)}>${label}<//>`;
   const isOpen = breaker?.phase === 'open';
   return html`<span class="buttons">
-    ${isOpen && coverage(list, breaker) && button('trip', 'Repeat trip')}${button(isOpen ? 'ramp' : 'trip')}${breaker && button('reset')}
+    ${button(isOpen ? 'ramp' : 'trip')}${breaker && button('reset')}${isOpen && button('trip', coverage(list, breaker) ? 'Repeat trip' : 'Edit')}
   </span>`;
 }
 
@@ -108,25 +118,44 @@ function isFilledIn(form) {
   return form.reportValidity();
 }
 
-/** @param {HTMLFormElement} form */
-function readForm(form) {
+/** @param {HTMLFormElement} form @param {Breaker} [breaker] */
+function readForm(form, breaker) {
   /** @type {Record<string, unknown>} */
   const body = {};
   for (const [key, entry] of new FormData(form)) {
     const value = String(entry).trim();
     if (value === '') continue;
-    if (FILTERS.includes(key)) body[key] = value.split(/[\s,]+/).filter(Boolean);
+    const [kept] = OTHER_TERMS.find(([name]) => name === key) ?? [];
+    if (kept) body[key] = breaker?.[kept];
+    else if (FILTERS.includes(key)) body[key] = value.split(/[\s,]+/).filter(Boolean);
     else if (key === 'closeWatches') body[key] = true;
     else body[key] = key === 'from' ? Number(value) : value;
   }
   return body;
 }
 
+/** @param {Breaker} [breaker] */
+function otherTerms(breaker) {
+  return OTHER_TERMS.map(([name, label]) => {
+    const value = breaker?.[name];
+    return value && checkbox(Array.isArray(value) ? `${label}: ${value.join(', ')}` : label, name, true);
+  });
+}
+
+/** Names the trip that a change would affect, which may be a colleague's. @param {Action} action @param {Breaker} breaker */
+function affected(action, breaker) {
+  const { by, reason, phase, remainingSeconds, replicas } = breaker;
+  const end = remainingSeconds == null ? 'until reset' : `for another ${duration(remainingSeconds)}`;
+  const details = [phase === 'open' ? end : 'ramping up', filterText(breaker), replicas && `on ${replicas.join(', ')}`];
+  const text = html`This ${action === 'trip' ? 'replaces' : 'ends'} the trip by <bdi>${by}</bdi> (${details.filter(Boolean).join('; ')}): <bdi>${reason}</bdi>`;
+  return notice(action === 'trip' ? 'warn' : 'plain', text);
+}
+
 /** @param {Action} action @param {string} scope @param {Breaker} [breaker] */
 function fields(action, scope, breaker) {
   if (action === 'trip') {
     // A repeated trip ends when the first does.
-    const remaining = breaker?.phase === 'open' && breaker.remainingSeconds ? `${breaker.remainingSeconds}s` : undefined;
+    const remaining = breaker?.phase === 'open' && breaker.remainingSeconds != null ? `${Math.max(breaker.remainingSeconds, 1)}s` : undefined;
     return html`
       ${field(scope === 'endpoint' ? 'Reason' : 'Reason, shown to rejected clients', 'reason', { required: true, defaultValue: breaker?.reason })}
       ${field('Duration', 'duration', { placeholder: 'until reset; or 90s, 10m, 1h', defaultValue: remaining })}
@@ -139,7 +168,8 @@ function fields(action, scope, breaker) {
         ${scope !== 'cluster' && field('Only clusters', 'clusters', { placeholder: 'all', defaultValue: breaker?.clusters?.join(', ') })}
         ${field('Only source addresses', 'sources', { placeholder: 'all; or 10.0.3.7, 10.1.0.0/16', defaultValue: breaker?.sources?.join(', ') })}
       </div>
-      <label class="check"><input type="checkbox" name="closeWatches" defaultChecked=${breaker?.closeWatches} />Close open watches</label>`}`;
+      ${checkbox('Close open watches', 'closeWatches', breaker?.closeWatches)}
+      ${otherTerms(breaker)}`}`;
   }
   return html`
     ${action === 'ramp' && html`<div class="row">
@@ -156,17 +186,18 @@ function BreakerDialog({ action, target, breaker, onClose }) {
   const [state, setState] = useState(/** @type {{ busy?: true, error?: string, warnings?: string[] }} */ ({}));
   useLayoutEffect(() => dialog.current?.showModal(), []);
   const close = () => dialog.current?.close();
-  // A trip replaces the breaker, so the terms that the form does not show are sent again.
-  const { userAgents, allowUsers, allowGroups, heartbeats, stopAdmins } = breaker ?? {};
-  const kept = action === 'trip' && { userAgents, allowUsers, allowGroups, heartbeats, stopAdmins };
+  const [typedName, setTypedName] = useState('');
+  const name = target?.name ?? typedName.trim();
+  // A colleague may trip it while the dialog is open.
+  const current = breakersOf(usePoll('breakers').data, { scope, name });
   const submit = async (/** @type {SubmitEvent} */ event) => {
     event.preventDefault();
     const element = /** @type {HTMLFormElement} */ (event.target);
     if (!isFilledIn(element)) return;
-    const form = readForm(element);
+    const form = readForm(element, breaker);
     setState({ busy: true });
     try {
-      const { message, warnings } = await post(`breakers/${action}`, { ...kept, ...form, scope, name: target?.name ?? form.name });
+      const { message, warnings } = await post(`breakers/${action}`, { ...form, scope, name });
       if (warnings?.length) setState({ warnings: [message, ...warnings] });
       else close();
     } catch (error) {
@@ -179,8 +210,9 @@ function BreakerDialog({ action, target, breaker, onClose }) {
       <label>Scope<select onChange=${(/** @type {any} */ event) => setScope(event.target.value)}>
         ${['client', 'rule', 'cluster', 'endpoint'].map((it) => html`<option value=${it}>${it}</option>`)}
       </select></label>
-      ${field('Name', 'name', { required: true })}
+      ${field('Name', 'name', { required: true, onInput: (/** @type {any} */ event) => setTypedName(event.target.value) })}
     </div>`}
+    ${!state.busy && current.map((it) => affected(action, it))}
     ${action === 'trip' && scope === 'client' && target?.name.includes('*')
       && notice('warn', 'The * in this name matches any text, so the breaker can stop other clients too.')}
     ${fields(action, scope, breaker)}

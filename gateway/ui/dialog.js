@@ -1,25 +1,20 @@
 // What the dialogs share.
 
-import { createContext, html, render, useContext } from './html.js';
-
-export const READ_ONLY = 'You have the read-only role, so you cannot trip, ramp or reset. That needs a client certificate in admin.allowedUsers or admin.allowedGroups.';
-export const IsReadOnly = createContext(false);
-
-/** A button that leads to a change. @param {{ onClick: () => void, class?: string, children?: unknown }} props */
-export function ChangeButton({ children, ...attributes }) {
-  const isReadOnly = useContext(IsReadOnly);
-  return html`<button ...${attributes} disabled=${isReadOnly} title=${isReadOnly ? READ_ONLY : null}>${children}</button>`;
-}
+import { html, render } from './html.js';
 
 /**
  * The dialog has a root of its own, so it stays open when the row that opened it goes away.
+ * It closes when the browser goes back or forward.
  * @template Props
  * @param {(props: Props & { onClose: () => void }) => unknown} component
  * @param {Props} props
  */
 export function showDialog(component, props) {
   const root = document.body.appendChild(document.createElement('div'));
+  const close = () => root.querySelector('dialog')?.close();
+  addEventListener('popstate', close);
   const onClose = () => {
+    removeEventListener('popstate', close);
     render(null, root);
     root.remove();
   };
@@ -29,4 +24,9 @@ export function showDialog(component, props) {
 /** @param {string} label @param {string} name @param {object} attributes */
 export function field(label, name, attributes) {
   return html`<label>${label}<input name=${name} autocomplete="off" ...${attributes} /></label>`;
+}
+
+/** @param {string} label @param {string} name @param {boolean | undefined} isChecked */
+export function checkbox(label, name, isChecked) {
+  return html`<label class="check"><input type="checkbox" name=${name} value="true" defaultChecked=${isChecked} />${label}</label>`;
 }

@@ -1,4 +1,4 @@
-// Numbers as text. A missing value is a dash.
+// Numbers, times and names as text. A missing value is a dash.
 
 /** @typedef {number | null | undefined} Value */
 
@@ -54,9 +54,21 @@ export function percent(part, whole) {
   return part === whole ? '100%' : `${Math.floor((100 * part) / whole)}%`;
 }
 
-/** @param {number} seconds Unix time. */
+/** In the browser's time zone, and in a form that the filters read. @param {number} seconds Unix time. */
 export function dateTime(seconds) {
-  return new Date(seconds * 1000).toLocaleString([], { dateStyle: 'medium', timeStyle: 'medium' });
+  const time = new Date(seconds * 1000);
+  const local = new Date(time.getTime() - time.getTimezoneOffset() * 60_000);
+  return local.toJSON()?.slice(0, 19).replace('T', ' ') ?? MISSING;
+}
+
+/** @param {number} seconds Unix time. */
+export function timeOfDay(seconds) {
+  return dateTime(seconds).replace(/^\S+ /, '');
+}
+
+/** The commands print a service account as `*:NAMESPACE:NAME`, and read it so. @param {string} name */
+export function fullName(name) {
+  return name.replace(/^\*(?=:[a-z\d-]+:[a-z\d.-]+$)/, 'system:serviceaccount');
 }
 
 /**

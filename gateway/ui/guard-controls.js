@@ -3,14 +3,15 @@
 import { html, useLayoutEffect, useRef, useState } from './html.js';
 import { post } from './api.js';
 import { notice } from './components.js';
-import { ChangeButton, field, showDialog } from './dialog.js';
+import { field, showDialog } from './dialog.js';
 import { dateTime } from './format.js';
+import { OperatorButton } from './role.js';
 
 /** @import { Guard } from './types.js' */
 
 /** @param {Guard} guard */
 export function resetButton(guard) {
-  return guard.latch && html`<${ChangeButton} onClick=${() => showDialog(ResetDialog, { guard })}>Reset latch<//>`;
+  return guard.latch && html`<${OperatorButton} onClick=${() => showDialog(ResetDialog, { guard })}>Reset latch<//>`;
 }
 
 /** @param {Guard} guard */

@@ -1,7 +1,8 @@
 // What each rate rule matches, from the text of the active rule files.
 
-import { useEffect, useState } from './html.js';
+import { useContext, useEffect, useState } from './html.js';
 import { Outage, call } from './api.js';
+import { IsReadOnly } from './role.js';
 
 /** Suggested rules exclude dozens of users. */
 const TERMS_SHOWN = 6;
@@ -44,13 +45,14 @@ async function load() {
 }
 
 /**
- * The conditions of each rule, by its ID. The read-only role gets an error.
+ * The conditions of each rule, by its ID. The read-only role cannot read them.
  * @param {string | undefined} digest Of the active rules. The files are read when it changes.
  */
 export function useRuleMatches(digest) {
   const [state, setState] = useState(/** @type {{ matches?: Map<string, string[]>, error?: string }} */ ({}));
+  const isReadOnly = useContext(IsReadOnly);
   useEffect(() => {
-    if (digest === undefined) return undefined;
+    if (digest === undefined || isReadOnly) return undefined;
     let isCurrent = true;
     let timer = 0;
     const read = () => load().then(
@@ -66,6 +68,6 @@ export function useRuleMatches(digest) {
       isCurrent = false;
       clearTimeout(timer);
     };
-  }, [digest]);
-  return state;
+  }, [digest, isReadOnly]);
+  return isReadOnly ? { error: 'the read-only role cannot read the rules' } : state;
 }

@@ -10,13 +10,13 @@ import { streamLines } from './api.js';
 
 export const ROWS_MAX = 100;
 /** A flood must not cause a render for each request. */
-const RENDER_MS = 500;
+export const RENDER_MS = 500;
 const RETRY_MS = 2000;
 /** An invalid filter, or a role without the tap. */
 const REFUSALS = new Set([400, 401, 403]);
 
 /** A client can choose its ID, so that alone names no request. @param {TapEntry | undefined} row @param {TapEntry} end */
-function isStartOf(row, end) {
+export function isStartOf(row, end) {
   return row?.stage === 'started' && end.stage !== 'started' && row.id === end.id && row.time === end.time && row.replica === end.replica;
 }
 

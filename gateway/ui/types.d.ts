@@ -322,8 +322,24 @@ export interface TapEntry {
   rule: string | null;
   rejectedBy: string | null;
   guard?: string | null;
+  bucket?: string | null;
+  waitReason?: string | null;
+  message?: string | null;
   endpoint: string | null;
   cache: string | null;
+}
+
+export interface SearchProgress {
+  readBytes: number;
+  totalBytes: number;
+}
+
+export interface SearchCoverage {
+  searched: boolean;
+  oldest: string | null;
+  matched: number;
+  gaps: string[];
+  omitted: string[];
 }
 
 export interface Store {
@@ -366,7 +382,6 @@ export interface BatchVolume {
   until?: string;
 }
 
-/** The response of each GET route below /admin/v1/. */
 export interface Batch {
   id: string;
   cluster: string;
@@ -383,6 +398,7 @@ export interface Batch {
   replica?: string;
 }
 
+/** The response of each GET route below /admin/v1/. */
 export interface Routes {
   bin: { items: Batch[] };
   breakers: BreakerList;

@@ -1,11 +1,15 @@
 // The batches of the recycle bin. Each opens, and has the command that restores it.
 
-import { html, useState } from '../html.js';
+import { html, useMemo } from '../html.js';
 import { usePoll } from '../api.js';
 import { BatchDialog, CONTAINERS } from '../batch-dialog.js';
-import { Card, Heading, alarming, empty, loaded, stats, twoLines } from '../components.js';
+import { Card, Heading, alarming, empty, loaded, notice, stats, twoLines } from '../components.js';
 import { showDialog } from '../dialog.js';
-import { bytes, dateTime, exact, sum } from '../format.js';
+import { FilterForm, useFilter } from '../filter-form.js';
+import { bytes, dateTime, exact, fullName, sum } from '../format.js';
+import { PERIOD_FIELDS, periodNote, readPeriod, withPeriod } from '../period.js';
+import { RestoreCommand } from '../restore-command.js';
+import { OperatorButton } from '../role.js';
 import { table } from '../table.js';
 
 /** @import { Batch } from '../types.js' */
@@ -14,8 +18,13 @@ import { table } from '../table.js';
 const ROWS_MAX = 200;
 const KINDS_SHOWN = 4;
 const NAMES_SHOWN = 3;
-/** The query parameters of the list, with their labels. */
-const FILTERS = { namespace: 'Namespace', kind: 'Kind', name: 'Name', user: 'User', since: 'Since, such as 2h', until: 'Until' };
+const FIELDS = [
+  { name: 'namespace', label: 'Namespace', needsOperator: true },
+  { name: 'kind', label: 'Kind' },
+  { name: 'name', label: 'Name', needsOperator: true },
+  { name: 'user', label: 'User' },
+  ...PERIOD_FIELDS,
+];
 
 /** @param {Batch} batch */
 const caller = (batch) => (batch.impersonator ? `${batch.impersonator} as ${batch.user}` : batch.user);
@@ -36,49 +45,21 @@ function kinds(batch) {
   return [...shown, ...(all.length > KINDS_SHOWN ? ['…'] : [])].join(', ');
 }
 
-/** @param {{ id: string, cluster: string }} props */
-function Command({ id, cluster }) {
-  const [label, setLabel] = useState('Copy');
-  // The text goes into a shell.
-  if (!/^[\w-]+$/.test(id)) return null;
-  const kubeconfig = cluster === 'local' ? '.sluice/kubeconfig' : '~/.kube/config';
-  // A line may break only between these.
-  const parts = [`sluice bin restore ${id}`, `--target ${kubeconfig}`];
-  const copy = async () => {
-    try {
-      await navigator.clipboard.writeText(parts.join(' '));
-      setLabel('Copied');
-    } catch {
-      setLabel('Cannot copy');
-    }
-    setTimeout(() => setLabel('Copy'), 2000);
-  };
-  return html`<div class="command">
-    <code><span>${parts[0]}</span> <span>${parts[1]}</span></code>
-    <button onClick=${copy} aria-live="polite">${label}</button>
-  </div>`;
-}
-
 /** @param {Batch} batch */
 function openButton(batch) {
   const summary = [`Deleted ${dateTime(seconds(batch))} by ${caller(batch)}`, batch.cluster, batch.replica].filter(Boolean).join(' · ');
-  return html`<button aria-label="Open batch ${batch.id}" onClick=${() => showDialog(BatchDialog, { batch, summary })}>Open</button>`;
+  return html`<${OperatorButton} aria-label="Open batch ${batch.id}" onClick=${() => showDialog(BatchDialog, { batch, summary })}>Open<//>`;
 }
 
 export function Bin() {
-  const [query, setQuery] = useState(/** @type {Record<string, string>} */ ({}));
-  const search = (/** @type {any} */ event) => {
-    event.preventDefault();
-    const given = [...new FormData(event.currentTarget)].map(([key, value]) => [key, String(value).trim()]);
-    setQuery(Object.fromEntries(given.filter(([, value]) => value)));
-  };
+  const { query, submit } = useFilter('bin', FIELDS);
+  const { period, error } = useMemo(() => readPeriod(query), [query]);
+  const sent = Object.fromEntries(withPeriod(query, period));
+  if (sent.user) sent.user = fullName(sent.user);
   return html`
     <${Heading} title="Recycle bin" note="Who deleted what. A restore runs with your own kubeconfig; add --dry-run to see its plan." />
-    <form class="filters" role="search" onSubmit=${search}>
-      ${Object.entries(FILTERS).map(([name, label]) => html`<input name=${name} aria-label=${label} placeholder=${label} />`)}
-      <button type="submit">Filter</button>
-    </form>
-    <${Found} key=${JSON.stringify(query)} query=${query} />`;
+    <${FilterForm} fields=${FIELDS} query=${query} onSubmit=${submit} />
+    ${error ? notice('bad', error) : html`${periodNote(period)}<${Found} key=${JSON.stringify(sent)} query=${sent} />`}`;
 }
 
 /** Each query gets its own instance, so that it shows nothing of an earlier one. @param {{ query: Record<string, string> }} props */
@@ -109,7 +90,7 @@ function batches(items) {
         { title: 'What', cell: (it) => twoLines(kinds(it), names(it)) },
         { title: 'Objects', numeric: true, cell: (it) => exact(it.objects), sort: (it) => it.objects },
         { title: 'Not saved', numeric: true, cell: (it) => alarming(it.notSaved, exact(it.notSaved)), sort: (it) => it.notSaved },
-        { title: 'Restore', cell: (it) => html`<${Command} id=${it.id} cluster=${it.cluster} />` },
+        { title: 'Restore', cell: (it) => html`<${RestoreCommand} id=${it.id} cluster=${it.cluster} />` },
       ])}
     <//>`;
 }

@@ -5,8 +5,8 @@ import { usePoll } from '../api.js';
 import { breakerButtons, filterText, openDialog, phaseBadge } from '../breaker-controls.js';
 import { requestChart } from '../chart.js';
 import { Card, Heading, clientLink, empty, loaded, replicasColumn, twoLines } from '../components.js';
-import { ChangeButton } from '../dialog.js';
 import { count, duration } from '../format.js';
+import { OperatorButton } from '../role.js';
 import { table } from '../table.js';
 
 /** @import { Polled } from '../api.js' */
@@ -38,7 +38,7 @@ export function Breakers({ breakers }) {
   const traffic = usePoll('traffic');
   return html`
     <${Heading} title="Breakers" note="Stop a client, a rule, a cluster or an apiserver, and let it back in gradually.">
-      <${ChangeButton} class="danger" onClick=${() => openDialog('trip')}>Trip a breaker<//>
+      <${OperatorButton} class="danger" onClick=${() => openDialog('trip')}>Trip a breaker<//>
     <//>
     <${Card} title="Open and ramping">${loaded(breakers, breakerTable)}<//>
     <${Card} title="Requests per second" note="all clients">

@@ -6,6 +6,7 @@ import { breakerBadges, breakerButtons, breakersOf, filterText } from '../breake
 import { historyChart, requestChart } from '../chart.js';
 import { Card, Heading, alarming, loaded, notice, stats, twoLines } from '../components.js';
 import { bytes, count, duration, percent } from '../format.js';
+import { TapLink } from '../role.js';
 import { table } from '../table.js';
 import { againstBaseline } from './clients.js';
 import { objectsCard } from './storage.js';
@@ -22,7 +23,7 @@ export function ClientDetail({ name, breakers }) {
   return html`
     <${Heading} title=${[html`<bdi>${name}</bdi>`, breakerBadges(breakers.data, target)]} note=${notes.length > 0 && notes}>
       <span class="buttons">
-        <a href=${`#tap?${new URLSearchParams({ user: name })}`}>Watch its requests</a>${breakerButtons(breakers.data, target)}
+        <${TapLink} query=${{ user: name }}>Watch its requests<//>${breakerButtons(breakers.data, target)}
       </span>
     <//>
     ${loaded(client, (data) => html`

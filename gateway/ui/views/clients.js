@@ -4,7 +4,7 @@ import { html, useState } from '../html.js';
 import { usePoll } from '../api.js';
 import { breakerBadges, breakerButtons } from '../breaker-controls.js';
 import { Card, Heading, alarming, badge, bar, clientLink, empty, loaded, twoLines } from '../components.js';
-import { bytes, count } from '../format.js';
+import { bytes, count, fullName } from '../format.js';
 import { table } from '../table.js';
 import { objectsCard } from './storage.js';
 
@@ -32,7 +32,7 @@ export function Clients({ breakers }) {
   const [search, setSearch] = useState('');
   const clients = usePoll('clients', { query: { limit: String(search ? CLIENTS_SEARCHED : CLIENTS_SHOWN) } });
   const content = (/** @type {Routes['clients']} */ { items }) => {
-    const matches = (/** @type {Client} */ it) => `${it.client} ${it.userAgent}`.toLowerCase().includes(search.toLowerCase());
+    const matches = (/** @type {Client} */ it) => `${it.client} ${it.userAgent}`.toLowerCase().includes(fullName(search.trim()).toLowerCase());
     const rows = items.filter(matches).slice(0, CLIENTS_SHOWN).map((it) => ({ ...it, target: { scope: 'client', name: it.client } }));
     if (rows.length === 0) {
       return empty(search ? `None of the ${count(items.length)} heaviest clients matches.` : 'No client has sent a request yet.');

@@ -7,6 +7,7 @@ import { Card, Heading, alarming, badge, empty, loaded, notice, replicasColumn, 
 import { count, dateTime, rateText } from '../format.js';
 import { resetButton } from '../guard-controls.js';
 import { denialsCard } from '../guard-denials.js';
+import { TapLink } from '../role.js';
 import { useRuleMatches } from '../rule-matches.js';
 import { table } from '../table.js';
 
@@ -61,13 +62,14 @@ export function Rules({ breakers, rulesDigest }) {
   const overrides = guards.data?.overrides ?? [];
   return html`
     <${Heading} title="Rules and guards" note="To change them, edit the files in the rules directory." />
-    <${Card} title="Rate rules" note="in evaluation order">
+    <${Card} title="Rate rules" note="in evaluation order; counts since the gateway started">
       ${loaded(flows, rules)}${error && html`<p class="foot muted">Matches are not shown: ${error}</p>`}
+      <p class="foot"><${TapLink} query=${{ code: '429', rejected: 'true', since: '1h' }}>Search the audit log for rejections<//></p>
     <//>
     ${Object.entries(guards.data?.sharedErrors ?? {}).map(([cluster, why]) =>
       notice('warn', `The shared guard state of ${cluster} may be out of date: ${why}`))}
     <${Card} title="Guards">${loaded(guards, ({ items }) => guardTable(items))}<//>
-    ${denialsCard(guards.data?.denials)}
+    ${guards.data && denialsCard(guards.data)}
     ${overrides.length > 0 && html`<${Card} title="Guard overrides">${overrideTable(overrides)}<//>`}`;
 }
 

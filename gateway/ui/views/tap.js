@@ -1,22 +1,26 @@
-// Requests as they happen.
+// Requests as they happen, or those of a past period.
 
-import { html, useEffect, useLayoutEffect, useRef, useState } from '../html.js';
+import { html, useContext, useEffect, useMemo, useState } from '../html.js';
 import { usePoll } from '../api.js';
-import { Card, Heading, badge, clientLink, empty, notice, twoLines } from '../components.js';
-import { field } from '../dialog.js';
-import { bytes, count, duration } from '../format.js';
-import { table } from '../table.js';
+import { Card, Heading, empty, notice } from '../components.js';
+import { FilterForm, useFilter } from '../filter-form.js';
+import { count, timeOfDay } from '../format.js';
+import { PERIOD_FIELDS, periodNote, readPeriod, withPeriod } from '../period.js';
+import { requestTable } from '../request-table.js';
+import { IsReadOnly } from '../role.js';
 import { ROWS_MAX, useTapLog } from '../tap-log.js';
+import { PastRequests } from './search.js';
 
-/** @import { Gap, Request, Row } from '../tap-log.js' */
-
-/** The form's fields. Their names are parameters both of the tap and of the page's URL. */
 const FIELDS = [
-  { name: 'user', label: 'User', placeholder: 'all; * matches any text' },
-  { name: 'verb', label: 'Verbs', placeholder: 'list, watch' },
-  { name: 'resource', label: 'Resources', placeholder: 'pods' },
-  { name: 'code', label: 'Status', placeholder: '429, 5xx' },
-  { name: 'endpoint', label: 'Apiservers', placeholder: 'all', list: 'endpoints' },
+  { name: 'user', label: 'User', placeholder: 'all; * is any text' },
+  { name: 'verb', label: 'Verbs', placeholder: 'list, watch', isList: true },
+  { name: 'resource', label: 'Resources', placeholder: 'pods', isList: true },
+  { name: 'code', label: 'Status', placeholder: '429, 5xx', isList: true },
+  { name: 'endpoint', label: 'Apiservers', placeholder: 'all', list: 'endpoints', isList: true },
+  { name: 'rule', label: 'Rule', placeholder: 'all' },
+  { name: 'bucket', label: 'Bucket', placeholder: 'all' },
+  ...PERIOD_FIELDS,
+  { name: 'rejected', label: 'Only rejected', isFlag: true },
 ];
 
 /** A gateway serves few taps, so a hidden tab gives its own back. */
@@ -30,70 +34,41 @@ function useIsVisible() {
   return isVisible;
 }
 
-/** Only what the form can show. @param {FormData | URLSearchParams} given */
-function queryOf(given) {
-  const query = new URLSearchParams();
-  for (const { name } of FIELDS) {
-    // A user name can contain commas.
-    const values = name === 'user' ? [String(given.get(name) ?? '').trim()] : given.getAll(name).join().split(/[\s,]+/);
-    for (const value of values.filter(Boolean)) query.append(name, value);
-  }
-  return String(query);
-}
-
-/** @returns {[string, (query: string) => void]} */
-function useQueryInUrl() {
-  const read = () => queryOf(new URLSearchParams(location.hash.split('?')[1]));
-  const [query, setQuery] = useState(read);
-  useEffect(() => {
-    const update = () => setQuery(read());
-    addEventListener('hashchange', update);
-    return () => removeEventListener('hashchange', update);
-  }, []);
-  const change = (/** @type {string} */ next) => {
-    // Setting `location.hash` would build the view anew, and the form would lose the focus.
-    if (next !== query) history.pushState(null, '', next ? `#tap?${next}` : '#tap');
-    setQuery(next);
-  };
-  return [query, change];
-}
-
-/** @param {{ query: string, onSubmit: (query: string) => void }} props */
-function Filter({ query, onSubmit }) {
-  const form = useRef(/** @type {HTMLFormElement | null} */ (null));
-  useLayoutEffect(() => form.current?.reset(), [query]);
-  const endpoints = new Set(usePoll('endpoints').data?.items.map((it) => it.endpoint));
-  const values = new URLSearchParams(query);
-  const submit = (/** @type {SubmitEvent} */ event) => {
-    event.preventDefault();
-    onSubmit(queryOf(new FormData(/** @type {HTMLFormElement} */ (event.target))));
-  };
-  return html`<form class="filter" ref=${form} onSubmit=${submit}>
-    ${FIELDS.map(({ name, label, ...attributes }) => field(label, name, { ...attributes, defaultValue: values.getAll(name).join(', ') }))}
-    <datalist id="endpoints">${[...endpoints].map((url) => html`<option value=${url} />`)}</datalist>
-    <button class="primary">Filter</button>
-  </form>`;
-}
-
 export function Tap() {
-  const [query, setQuery] = useQueryInUrl();
-  const [isPaused, setIsPaused] = useState(false);
-  const isVisible = useIsVisible();
-  const log = useTapLog(query, isPaused ? 'the tap was paused' : !isVisible && 'the tab was hidden');
-  const filter = (/** @type {string} */ next) => {
-    setQuery(next);
-    setIsPaused(false);
-  };
-  const skipped = log.dropped > 0 ? `; ${count(log.dropped)} were too fast to be sent` : '';
+  const isReadOnly = useContext(IsReadOnly);
+  const note = 'A request appears when it ends. With Since or Until, the tap searches the audit log instead.';
   return html`
-    <${Heading} title="Live tap" note="A request appears when it ends. A watch is shown as open until then.">
-      <button onClick=${() => setIsPaused(!isPaused)}>${isPaused ? 'Resume' : 'Pause'}</button>
+    <${Heading} title="Live tap" note=${note} />
+    ${isReadOnly === false && html`<${FilteredRequests} />`}`;
+}
+
+function FilteredRequests() {
+  const { query, submit } = useFilter('tap', FIELDS);
+  const { period, error } = useMemo(() => readPeriod(query), [query]);
+  const sent = useMemo(() => withPeriod(query, period), [query, period]);
+  const endpoints = new Set(usePoll('endpoints').data?.items.map((it) => it.endpoint));
+  const isPast = Object.keys(period).length > 0;
+  return html`
+    <${FilterForm} fields=${FIELDS} query=${query} onSubmit=${submit}>
+      <datalist id="endpoints">${[...endpoints].map((url) => html`<option value=${url} />`)}</datalist>
     <//>
-    <${Filter} query=${query} onSubmit=${filter} />
+    ${error ? notice('bad', error) : html`${periodNote(period)}<${isPast ? PastRequests : LiveRequests} query=${sent} />`}`;
+}
+
+/** @param {{ query: URLSearchParams }} props */
+function LiveRequests({ query }) {
+  // Each submission of the filter is another object, and so ends a pause.
+  const [pausedQuery, setPausedQuery] = useState(/** @type {URLSearchParams | null} */ (null));
+  const isPaused = pausedQuery === query;
+  const isVisible = useIsVisible();
+  const log = useTapLog(String(query), isPaused ? 'the tap was paused' : !isVisible && 'the tab was hidden');
+  const skipped = log.dropped > 0 ? `; ${count(log.dropped)} were too fast to be sent` : '';
+  const pause = html`<button onClick=${() => setPausedQuery(isPaused ? null : query)}>${isPaused ? 'Resume' : 'Pause'}</button>`;
+  return html`
     ${log.error && (log.isRefused ? notice('bad', log.error.message) : !isPaused && reconnecting(log.error))}
     ${[...log.missing.values()].map((it) => notice('warn', `In this tap, ${it.why}`))}
-    ${!log.isRefused && html`<${Card} title="Requests" note=${`the newest ${ROWS_MAX}${skipped}`}>
-      ${log.rows.length > 0 ? requests(log.rows) : empty(log.isConnected ? 'Waiting for requests…' : 'No requests.')}
+    ${!log.isRefused && html`<${Card} title="Requests" note=${html`the newest ${ROWS_MAX}${skipped}${pause}`}>
+      ${log.rows.length > 0 ? requestTable(log.rows, timeOfDay) : empty(log.isConnected ? 'Waiting for requests…' : 'No requests.')}
     <//>`}`;
 }
 
@@ -102,39 +77,4 @@ function reconnecting({ message, cause }) {
   // The page's frame reports an outage.
   const reason = Number(cause) < 500 ? `\n${message}` : '';
   return notice('warn', `The tap is not connected, and keeps trying.${reason}`);
-}
-
-/** @param {number} time In milliseconds. */
-const clock = (time) => new Date(time).toLocaleTimeString();
-
-/** @param {Request} request */
-function notes({ guard, rejectedBy, rule, cache, impersonator, replica }) {
-  const outcome = guard ? { 'denied by guard': guard } : { 'rejected by': rejectedBy, rule };
-  return Object.entries({ ...outcome, cache, 'impersonated by': impersonator, replica })
-    .filter(([, value]) => value)
-    .map(([name, value]) => `${name} ${value}`)
-    .join(' · ');
-}
-
-/** @param {Request} request */
-function took({ stage, mayHaveEnded, durationSeconds }) {
-  if (stage !== 'started') return duration(durationSeconds);
-  return mayHaveEnded ? 'unknown' : 'open';
-}
-
-/** @param {Row[]} rows */
-function requests(rows) {
-  const status = (/** @type {Request} */ { code }) => badge(code >= 500 || code === 429 ? 'bad' : code >= 400 || code === 0 ? 'warn' : 'good', String(code));
-  const client = (/** @type {Request} */ { user, source }) => twoLines(user === null ? '(not authenticated)' : clientLink(user), source);
-  const what = (/** @type {Request} */ it) => twoLines(html`<bdi>${it.verb} ${it.uri}</bdi>`, notes(it));
-  const gapText = (/** @type {Gap} */ { since, why }) => html`<div class="text warn">Requests since ${clock(since)} are missing, because ${why}.</div>`;
-  return table(rows, (it) => String(it.number), [
-    { title: 'Time', numeric: true, cell: (it) => clock(it.time), sort: (it) => it.time },
-    { title: 'Status', cell: ({ request }) => (request ? status(request) : badge('warn', 'gap')), sort: (it) => it.request?.code },
-    { title: 'Client', cell: ({ request }) => request && client(request), sort: (it) => it.request?.user },
-    { title: 'Request', cell: ({ request, gap }) => (request ? what(request) : gap && gapText(gap)), sort: ({ request }) => request && `${request.verb} ${request.uri}` },
-    { title: 'Apiserver', numeric: true, cell: ({ request }) => request && (request.endpoint ?? '–'), sort: (it) => it.request?.endpoint },
-    { title: 'Took', numeric: true, cell: ({ request }) => request && took(request), sort: (it) => it.request?.durationSeconds },
-    { title: 'Sent', numeric: true, cell: ({ request }) => request && bytes(request.responseBytes), sort: (it) => it.request?.responseBytes },
-  ]);
 }
