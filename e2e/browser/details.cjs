@@ -8,7 +8,7 @@ const fs = require('node:fs');
 const https = require('node:https');
 const path = require('node:path');
 const { text: readText } = require('node:stream/consumers');
-const { card, inBrowser, screenshot, until } = require('./harness.cjs');
+const { card, filter, inBrowser, screenshot, until } = require('./harness.cjs');
 
 /** @import { Locator, Page } from 'playwright-core' */
 
@@ -40,12 +40,6 @@ async function send(method, uri, expected, body) {
 async function rows(parent, name) {
   const texts = await card(parent, name).locator('tbody tr').allInnerTexts();
   return texts.map((it) => it.replaceAll(/\s+/g, ' ').trim());
-}
-
-/** @param {Page} page @param {Record<string, string>} values */
-async function filter(page, values) {
-  for (const [label, value] of Object.entries(values)) await page.getByLabel(label).fill(value);
-  await page.getByRole('button', { name: 'Filter' }).click();
 }
 
 /** Repeats a list until the tap shows it, because a tap has no past. @param {Page} page @param {string} namespace */

@@ -1,4 +1,4 @@
-// The processes of screens.cjs: a development server, a second gateway with the same CA, and their dashboards.
+// The processes of screens.cjs and tickets.cjs: a development server, a second gateway with the same CA, and their dashboards.
 'use strict';
 
 const assert = require('node:assert/strict');
@@ -67,6 +67,20 @@ function startDev() {
   return start(`run --dev --apiservers 2 ${ports}`, /dashboard: +(\S+)\n/);
 }
 
+/** The development server on the files of its last run, with the read-only role. */
+async function startDevWithReader() {
+  const config = fs.readFileSync(file('.sluice/sluice.yaml'), 'utf8');
+  fs.writeFileSync(file('reader.yaml'), config.replace('admin:\n', `$&  readOnlyUsers: [${READER}]\n`));
+  return startConfig('reader.yaml', DEV);
+}
+
+/** @param {string} name @param {{ admin: number }} gateway */
+async function startConfig(name, gateway) {
+  const running = await start(`run --config ${name}`, /(?:)/);
+  await until(`the gateway of ${name} is ready`, async () => (await send(gateway.admin, 'GET', '/readyz').catch(() => null))?.status === 200);
+  return running;
+}
+
 /** It has a small quota, and the read-only role. */
 async function startSecond() {
   const ca = '.sluice/pki/ca.crt';
@@ -81,9 +95,7 @@ async function startSecond() {
     api: { default: true, clientCAFile: ca },
     rulesDir: 'rules',
   }));
-  const running = await start('run --config second.yaml', /(?:)/);
-  await until('the second gateway is ready', async () => (await send(secondAdmin, 'GET', '/readyz').catch(() => null))?.status === 200);
-  return running;
+  return startConfig('second.yaml', SECOND);
 }
 
 /** @param {{ admin: number }[]} gateways @param {string} [user] */
@@ -96,13 +108,13 @@ let agent;
 
 /**
  * A request of the administrator.
- * @param {number} port @param {string} method @param {string} uri @param {object} [body]
+ * @param {number} port @param {string} method @param {string} uri @param {object} [body] @param {Record<string, string>} [more] Headers.
  * @returns {Promise<{ status?: number, text: string }>}
  */
-async function send(port, method, uri, body) {
+async function send(port, method, uri, body, more) {
   const read = (/** @type {string} */ name) => fs.readFileSync(file(`.sluice/pki/${name}`));
   agent ??= new https.Agent({ ca: read('ca.crt'), cert: read('admin.crt'), key: read('admin.key'), keepAlive: true });
-  const headers = { 'content-type': 'application/json' };
+  const headers = { 'content-type': 'application/json', ...more };
   const request = https.request({ host: '127.0.0.1', port, method, path: uri, agent, headers });
   const [response] = await once(request.end(body && JSON.stringify(body)), 'response');
   return { status: response.statusCode, text: await text(response) };
@@ -118,4 +130,4 @@ async function compact(revision) {
   session.close();
 }
 
-module.exports = { DEV, READER, SECOND, compact, file, json, send, sluice, startDashboard, startDev, startSecond };
+module.exports = { DEV, READER, SECOND, compact, file, json, send, sluice, startDashboard, startDev, startDevWithReader, startSecond };

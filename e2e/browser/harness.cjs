@@ -67,6 +67,12 @@ async function submit(page, action, values) {
   await dialog.getByRole('button', { name: action }).click();
 }
 
+/** @param {Page} page @param {Record<string, string>} values */
+async function filter(page, values) {
+  for (const [label, value] of Object.entries(values)) await page.getByLabel(label, { exact: true }).fill(value);
+  await page.getByRole('button', { name: 'Filter' }).click();
+}
+
 /** @param {Page} page @param {string} view @param {string | RegExp} text */
 async function visit(page, view, text) {
   await page.getByRole('navigation').getByRole('link', { name: view }).click();
@@ -133,4 +139,4 @@ async function runSteps(pages, expectedErrors, steps) {
   }
 }
 
-module.exports = { card, eventually, inBrowser, rowsOf, screenshot, screenshots, submit, until, visit };
+module.exports = { card, eventually, filter, inBrowser, rowsOf, screenshot, screenshots, submit, until, visit };

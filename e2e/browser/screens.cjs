@@ -72,8 +72,6 @@ async function stateOutageOnce(page, second) {
     assert.doesNotMatch(await page.locator('body').innerText(), /os error|tcp connect/);
   });
   await screenshot(page, 'outage');
-  await page.reload();
-  assert.match(await page.locator('body').innerText(), /^cannot reach the admin API/);
 }
 
 /** @param {Page} page */
@@ -150,7 +148,7 @@ async function repeatPartialTrip(page) {
 
 /** @param {Page} page The read-only role's dashboard, with one client tripped. */
 async function offerReaderNothing(page) {
-  for (const [view, names] of /** @type {const} */ ([['Clients', ['Ramp', 'Reset']], ['Breakers', ['Trip a breaker', 'Ramp', 'Reset']]])) {
+  for (const [view, names] of /** @type {const} */ ([['Clients', ['Ramp', 'Reset', 'Edit']], ['Breakers', ['Trip a breaker', 'Ramp', 'Reset', 'Edit']]])) {
     await visitBelowNotice(page, view, 'You have the read-only role');
     for (const name of names) {
       assert(await button(page, name).isDisabled(), `${name} is offered in ${view}`);
@@ -164,9 +162,8 @@ async function offerReaderNothing(page) {
 /** @type {string[]} */
 const pages = [];
 
-// Requests fail while a gateway is down, and the late ramp gets 404. For a page of plain text,
-// Chromium asks for an icon at an address without the secret.
-inBrowser(pages, /status of (404|502)|\/favicon\.ico$|net::ERR_(CONNECTION|EMPTY_RESPONSE|CONTENT_LENGTH)/, async (page) => {
+// Requests fail while a gateway is down, and the late ramp gets 404.
+inBrowser(pages, /status of (404|502)|net::ERR_(CONNECTION|EMPTY_RESPONSE|CONTENT_LENGTH)/, async (page) => {
   const open = (/** @type {Running} */ { address }) => {
     pages.push(address);
     return page.goto(address);

@@ -12,8 +12,11 @@ use serde_json::{Value, json};
 use sluice_e2e::browser;
 use sluice_e2e::client::Client;
 use sluice_e2e::dev::Dev;
+use sluice_e2e::parts::Parts;
 use sluice_e2e::process::{Process, eventually};
+use sluice_e2e::site::BIN_KEY;
 use sluice_e2e::sluice::binary;
+use sluice_e2e::stack::{Stack, StackOptions};
 
 use super::{LIMIT, Rig, printed, run, sluice};
 
@@ -241,11 +244,102 @@ async fn a_flood_is_found_tripped_and_ramped_in_a_browser() {
 }
 
 /// The script starts the gateways itself, because it stops and restarts them.
-#[test]
-#[ignore = "needs Chromium, Node.js and npm"]
-fn every_screen_is_current_and_agrees_with_the_commands_in_a_browser() {
+fn run_with_own_gateways(script: &str) {
     let dir = tempfile::tempdir().unwrap();
     let ports = [(); 7].map(|()| sluice_e2e::ports::free());
     let settings = json!({"sluice": binary(), "dir": dir.path(), "ports": ports});
-    browser::run("screens.cjs", &settings, dir.path());
+    browser::run(script, &settings, dir.path());
+}
+
+#[test]
+#[ignore = "needs Chromium, Node.js and npm"]
+fn every_screen_is_current_and_agrees_with_the_commands_in_a_browser() {
+    run_with_own_gateways("screens.cjs");
+}
+
+#[test]
+#[ignore = "needs Chromium, Node.js and npm"]
+fn colleagues_share_trips_and_search_the_past_in_a_browser() {
+    run_with_own_gateways("tickets.cjs");
+}
+
+/// The apiserver is above this limit from its start, so that a few writes use up the allowance.
+const NARROW_RULES: &str = "\
+apiVersion: sluice.io/v1alpha1
+kind: OverloadPolicy
+metadata: { name: default }
+spec: { cluster: main, maxWait: 200ms, apiserverMemory: { mode: enforce, limit: 128Mi } }
+---
+apiVersion: sluice.io/v1alpha1
+kind: RateRules
+metadata: { name: platform-limits }
+spec:
+  cluster: main
+  rules:
+  - name: cluster-wide-secret-lists
+    match: { verbs: [list], resources: [secrets], users: ['system:serviceaccount:*'] }
+    rate: { perSecond: 0.002, burst: 1, key: [user] }
+---
+apiVersion: sluice.io/v1alpha1
+kind: Guards
+metadata: { name: platform-guards }
+spec:
+  cluster: main
+  guards: [{ name: config-maps, deletionLimit: { resources: [configmaps], max: 1, per: 1h } }]
+---
+apiVersion: sluice.io/v1alpha1
+kind: CachePolicy
+metadata: { name: default }
+spec: { cluster: main, resources: [configmaps] }
+---
+apiVersion: sluice.io/v1alpha1
+kind: RecycleBin
+metadata: { name: default }
+spec: { cluster: main, secretsKeyFile: ../bin.key }
+";
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Chromium, Node.js and npm"]
+async fn a_narrow_window_shows_every_figure_of_a_real_apiserver_in_a_browser() {
+    let parts = Parts::require(&["kube-apiserver"]);
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path();
+    let options = StackOptions {
+        apiservers: 1,
+        rules: Some(NARROW_RULES),
+        ..StackOptions::default()
+    };
+    let mut stack = Stack::new(&parts, dir, &options);
+    let config = std::fs::read_to_string(dir.join("sluice.yaml")).unwrap();
+    std::fs::write(dir.join("sluice.yaml"), config + "stateDir: state\n").unwrap();
+    std::fs::write(dir.join("bin.key"), BIN_KEY).unwrap();
+    stack.start().await;
+    let name = "system:serviceaccount:argo-workflows:workflow-controller";
+    let writer = stack.pki.authority.issue(name, &["team"], &[]);
+    let binding = json!({
+        "metadata": {"name": "team"},
+        "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "Group", "name": "team"}],
+    });
+    let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+    let created = stack
+        .admin()
+        .once("POST", bindings, binding.to_string())
+        .await;
+    assert_eq!(created.unwrap().status, 201);
+    let line = format!(
+        "dashboard --server https://{},https://127.0.0.1:{} --certificate-authority {} \
+         --client-certificate operator.crt --client-key operator.key",
+        stack.gateway.admin.address(),
+        sluice_e2e::ports::free(),
+        stack.front_ca.display(),
+    );
+    let proxy = Process::start("dashboard", dir, &mut sluice(dir, &line));
+    let settings = json!({
+        "page": browser::page_of(&proxy).await,
+        "port": stack.front,
+        "ca": stack.front_ca,
+        "writer": {"name": name, "cert": writer.cert, "key": writer.key},
+    });
+    browser::run("narrow.cjs", &settings, dir);
 }
