@@ -41,11 +41,16 @@ function state({ progress, coverage, failure }, isRunning) {
   return bar(readBytes / totalBytes, totalBytes > 0 ? `${bytes(readBytes)} of ${bytes(totalBytes)}` : 'starting');
 }
 
+/** The gateway writes its times in UTC. @param {string} sentence */
+function withLocalTimes(sentence) {
+  return sentence.replaceAll(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) => dateTime(Date.parse(time) / 1000));
+}
+
 /** @param {Log} log */
 function missing({ coverage, failure }) {
   if (!coverage) return failure ? twoLines(failure, null) : 'unknown';
   const { gaps, omitted } = coverage;
-  const lines = gaps.map((gap) => twoLines(gap, null));
+  const lines = gaps.map((gap) => twoLines(withLocalTimes(gap), null));
   if (omitted.length > 0) {
     lines.push(twoLines('what the audit policy omits, unless an earlier rule logs it:', omitted.map((rule) => html`<div>${rule}</div>`)));
   }
