@@ -81,7 +81,7 @@ async function startConfig(name, gateway) {
   return running;
 }
 
-/** It has a small quota, and the read-only role. */
+/** It has a small quota and the read-only role, and logs to standard output. */
 async function startSecond() {
   const ca = '.sluice/pki/ca.crt';
   const tls = { certFile: '.sluice/pki/server.crt', keyFile: '.sluice/pki/server.key', clientCAFile: ca };
@@ -94,6 +94,7 @@ async function startSecond() {
     metastore: { dataDir: 'data', quotaBytes: '20Mi', etcd: { address: `127.0.0.1:${secondEtcd}`, insecureLoopback: true } },
     api: { default: true, clientCAFile: ca },
     rulesDir: 'rules',
+    audit: { path: '-' },
   }));
   return startConfig('second.yaml', SECOND);
 }

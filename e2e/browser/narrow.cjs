@@ -101,7 +101,7 @@ inBrowser([settings.page], /status of 502/, async (page) => {
     ['breakers', 'rewrites a large object'],
     ['cache', 'configmaps'],
     ['metastore', 'Not replicated'],
-    ['tap?since=10m', 'Requests may be missing'],
+    ['tap?since=10m', 'wait reason apiserver-memory'],
     ['bin', 'settings-of-the-payment-service'],
   ])) {
     await open(page, view, text);

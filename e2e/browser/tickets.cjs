@@ -157,14 +157,15 @@ async function findSharersOfBucket(page) {
   await screenshot(page, 'bucket');
 }
 
-/** @param {Page} page The dashboard of both gateways. @param {Running} second It has no audit log. */
+/** @param {Page} page The dashboard of both gateways. @param {Running} second It has no audit file. */
 async function distrustEmptyResult(page, second) {
   const logOf = async (/** @type {{ admin: number }} */ { admin }) => (await rowsOf(page, 'Audit logs')).find((row) => row.Replica === `127.0.0.1:${admin}`);
   await show(page, 'tap?code=418&since=2d');
   await page.getByText('That does not mean that there was none').waitFor();
   assert.equal((await logOf(DEV))?.State, 'searched, with gaps');
-  assert.match((await logOf(DEV))?.['Reaches back to'] ?? '', /^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d$/);
+  assert.match((await logOf(DEV))?.Missing ?? '', new RegExp(`reaches back only to ${(await logOf(DEV))?.['Reaches back to']}`));
   assert.equal((await logOf(SECOND))?.State, 'not searched');
+  assert.match((await logOf(SECOND))?.Missing ?? '', /standard output/);
   await screenshot(page, 'search-empty');
   await second.kill();
   await button(page, 'Filter').click();
