@@ -228,7 +228,7 @@ async fn a_flood_is_found_tripped_and_ramped_in_a_browser() {
     let admin = rig.site.ports[1];
     let gone = sluice_e2e::ports::free();
     let servers = format!("https://127.0.0.1:{admin},https://127.0.0.1:{gone}");
-    let fleet = rig.spawn("fleet", &format!("dashboard --server {servers}"));
+    let fleet = rig.spawn("replicas", &format!("dashboard --server {servers}"));
     let home = tempfile::tempdir().unwrap();
     let mut bare = Dev::new(home.path());
     let greeting = bare.start().await;
