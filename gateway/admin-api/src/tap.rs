@@ -79,7 +79,7 @@ pub struct TapEntry {
     pub guard: Option<String>,
     /// The name of the bucket that rejected it, or else of all that it drew from, separated by spaces.
     pub bucket: Option<String>,
-    /// The last reason for which overload protection made it wait.
+    /// The last reason for which overload protection made it wait, or held it back.
     pub wait_reason: Option<String>,
     /// The message of an error response, if the gateway has an audit log.
     pub message: Option<String>,
