@@ -70,6 +70,13 @@ async fn a_flood_is_shed_tripped_and_released_while_others_are_served() {
     };
     let mut stack = Stack::new(&parts, dir.path(), &options);
     stack.start().await;
+    eventually("the apiserver's version in the status", LIMIT, || async {
+        let status = stack.gateway.admin.once("GET", "/admin/v1/status", "");
+        let status = status.await.unwrap().json().to_string();
+        let has_version = status.contains("1 of 1 ready, version v1.");
+        has_version.then_some(()).ok_or(status)
+    })
+    .await;
     let admin = stack.admin();
     let client = |name: &str, groups: &[&str]| {
         stack.client(Some(&stack.pki.authority.issue(name, groups, &[])))

@@ -168,8 +168,6 @@ async fn one_command_says_why_requests_were_rejected() {
     let bucket = the_search_names_each_cause(&replicas);
     the_bucket_shows_who_used_it_up(&replicas, &bucket);
     the_dashboard_merges_a_search(&replicas).await;
-    let (_, status, _) = replicas.output("status");
-    assert!(status.contains("1 of 1 ready, version v1.35.2"), "{status}");
     what_was_not_searched_is_named(&mut replicas).await;
 }
 
@@ -219,8 +217,16 @@ fn the_search_names_each_cause(it: &Replicas) -> String {
             "ask-ops",
         ),
         (2, "rejected-by=guard  rule=bulk/secrets", "message="),
-        (0, "rule=overload/default  wait-reason=", "message="),
-        (1, "rule=overload/default", "about to run out of space"),
+        (
+            0,
+            "rule=overload/default  wait-reason=unknown-size",
+            "message=",
+        ),
+        (
+            1,
+            "rule=overload/default  wait-reason=etcd-space",
+            "about to run out of space",
+        ),
     ];
     let rows = Vec::from_iter(table.lines().skip(1));
     assert_eq!(rows.len(), expected.len());

@@ -325,3 +325,22 @@ async fn a_hold_for_memory_shows_beside_a_replica_that_reports_no_memory() {
         "memory of prod: 70 B of 100 B at x; holding back jane"
     );
 }
+
+#[tokio::test]
+async fn apiservers_are_named_only_if_their_versions_differ() {
+    for (versions, expected) in [
+        ([None, None], "2 of 2 ready"),
+        ([Some("v1"), Some("v1")], "2 of 2 ready, version v1"),
+        (
+            [Some("v1"), None],
+            "2 of 2 ready; version unknown on b; version v1 on a",
+        ),
+    ] {
+        let rows = ["a", "b"].into_iter().zip(versions).map(|(name, version)| {
+            json!({"cluster": "c", "endpoint": name, "probe": "ready", "version": version})
+        });
+        let routes = json!({"endpoints": {"items": Vec::from_iter(rows)}});
+        let health = status(json!({}), routes).await;
+        assert_eq!(health["sections"][1]["lines"][0]["text"], expected);
+    }
+}
