@@ -115,7 +115,7 @@ async function sortAndTap(page) {
   await page.getByLabel('User').fill('jane');
   await page.getByRole('button', { name: 'Filter' }).click();
   await until('the tap shows one user', async () => {
-    const users = await page.locator('tbody a').allInnerTexts();
+    const users = await page.locator('tbody a[href^="#client"]').allInnerTexts();
     return users.length > 1 && users.every((it) => it === 'jane');
   });
 }
