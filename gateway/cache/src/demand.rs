@@ -136,7 +136,7 @@ fn review(feed: &Feed, demand: &Demand, stale_for: Option<Duration>, now: Instan
                 seen_at: now,
             };
         }
-        None => _ = demand.note_size(feed.bytes(), now),
+        None => _ = demand.note_size(feed.raw_bytes(), now),
     }
     if demand.readers.load(Relaxed) > 0 {
         feed.usage.note_request(now);

@@ -39,6 +39,7 @@ mod serve;
 mod settings;
 mod sizes;
 mod status;
+mod stored;
 mod stuck;
 mod upstream;
 mod view;

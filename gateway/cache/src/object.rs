@@ -1,13 +1,15 @@
 //! One version of one object: its raw bytes, and what selectors need to know of it.
 
+use std::borrow::Cow;
 use std::hash::BuildHasher as _;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use sluice_objects::raw::Item;
 
 use crate::budget::{Budget, Charge, Use};
 use crate::codec::Malformed;
+use crate::stored::{Stored, allocated};
 
 /// The struct, its allocations' rounding and its entry in the tree.
 const OVERHEAD_BYTES: usize = 240;
@@ -20,25 +22,33 @@ pub struct Object {
     pub(crate) key_hash: u64,
     /// Unique within the process; resource versions can repeat after a restore.
     pub(crate) serial: u64,
-    /// The object as an item of a list.
-    pub(crate) bytes: Box<[u8]>,
+    pub(crate) stored: Stored,
     /// In JSON, the offset of the resource version's digits.
     pub(crate) revision_at: usize,
     revision: u64,
     name_at: usize,
     /// `key=value` pairs, separated by commas.
-    labels: Box<str>,
+    labels: Arc<str>,
+    /// Another object had the same labels, and is charged for them.
+    shares_labels: bool,
     /// The values of the kind's selectable fields, separated by NUL.
     fields: Box<str>,
+    /// The length of its metadata-only form, or 0 while that is unknown.
+    metadata_len: AtomicU32,
     /// Set when it leaves the cache while something else still holds it.
     retained: OnceLock<Box<Charge>>,
 }
 
 impl Object {
-    pub(crate) fn new(bytes: &[u8], found: &Item<'_>) -> Result<Arc<Self>, Malformed> {
+    /// A whole object. See [`Stored::whole`] for `may_share`.
+    pub(crate) fn new(
+        bytes: &[u8],
+        found: &Item<'_>,
+        may_share: bool,
+    ) -> Result<Arc<Self>, Malformed> {
         static SERIALS: AtomicU64 = AtomicU64::new(0);
         #[cfg(feature = "injected-faults")]
-        let bytes = crate::faults::corrupted(bytes);
+        let bytes = &crate::faults::corrupted(bytes);
         let mut labels = String::new();
         for (key, value) in &found.labels {
             if key.contains([',', '=']) || value.contains(',') {
@@ -55,13 +65,49 @@ impl Object {
             name_at: key.len() - found.name.len(),
             key,
             serial: SERIALS.fetch_add(1, Ordering::Relaxed),
-            bytes: bytes.into(),
+            stored: Stored::whole(bytes, may_share),
             revision_at: found.resource_version_at,
             revision: parse_revision(found.resource_version)?,
             labels: labels.into(),
+            shares_labels: false,
             fields: fields.collect::<Vec<_>>().join("\0").into(),
+            metadata_len: AtomicU32::new(0),
             retained: OnceLock::new(),
         }))
+    }
+
+    /// The same version in another form. It shares what texts it can with `similar`.
+    pub(crate) fn stored_as(&self, stored: Stored, similar: &Object) -> Arc<Self> {
+        let shares_labels = self.labels == similar.labels;
+        let with_labels = if shares_labels { similar } else { self };
+        let with_key = if self.key == similar.key {
+            similar
+        } else {
+            self
+        };
+        Arc::new(Object {
+            key: Arc::clone(&with_key.key),
+            stored,
+            labels: Arc::clone(&with_labels.labels),
+            shares_labels,
+            fields: self.fields.clone(),
+            metadata_len: self.metadata_len.load(Ordering::Relaxed).into(),
+            retained: OnceLock::new(),
+            ..*self
+        })
+    }
+
+    /// The length of its metadata-only form. It is measured only once, because a list needs its
+    /// whole length before it reads the objects to send them.
+    pub(crate) fn metadata_len(&self, measure: impl FnOnce(&[u8]) -> usize) -> usize {
+        let known = self.metadata_len.load(Ordering::Relaxed);
+        if known > 0 {
+            return known as usize;
+        }
+        let length = measure(&self.stored.read());
+        let known = u32::try_from(length).unwrap_or(0);
+        self.metadata_len.store(known, Ordering::Relaxed);
+        length
     }
 
     /// `metadata.name`.
@@ -92,8 +138,8 @@ impl Object {
 
     /// The object as JSON. Built-in kinds lack `kind` and `apiVersion`, as list items do.
     #[must_use]
-    pub fn json(&self) -> &[u8] {
-        &self.bytes
+    pub fn json(&self) -> Cow<'_, [u8]> {
+        self.stored.read()
     }
 
     pub(crate) fn labels(&self) -> impl Iterator<Item = (&str, &str)> {
@@ -114,11 +160,26 @@ impl Object {
         });
     }
 
-    /// An estimate of the memory that it takes.
+    /// An estimate of the memory that it keeps alive, which includes its base.
     pub(crate) fn held_bytes(&self) -> u64 {
+        self.own_bytes() + self.stored.base().map_or(0, |base| base.held_bytes())
+    }
+
+    /// The same without its base.
+    pub(crate) fn own_bytes(&self) -> u64 {
+        let labels = if self.shares_labels {
+            0
+        } else {
+            self.labels.len()
+        };
+        self.stored.own_bytes()
+            + (self.key.len() + labels + self.fields.len() + OVERHEAD_BYTES) as u64
+    }
+
+    /// The same if it shared nothing.
+    pub(crate) fn whole_bytes(&self) -> u64 {
         let texts = self.key.len() + self.labels.len() + self.fields.len();
-        // The allocator rounds sizes up by about an eighth.
-        (self.bytes.len() * 9 / 8 + texts + OVERHEAD_BYTES) as u64
+        allocated(self.stored.len()) + (texts + OVERHEAD_BYTES) as u64
     }
 }
 

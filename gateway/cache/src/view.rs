@@ -35,7 +35,7 @@ impl FeedEntry {
     /// `metadata.uid`.
     #[must_use]
     pub fn uid(&self) -> Option<String> {
-        self.contents.codec.uid(&self.object)
+        self.contents.codec.uid(&self.object.stored.read())
     }
 
     /// As [`View::is_terminating`].

@@ -3,6 +3,7 @@
 //! All budgets are in one namespace and share a label, the worst case for the index. One budget
 //! changes before each decision. Prints one JSON row.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,8 +47,10 @@ impl Snapshot for Feed {
         self.revision
     }
 
-    fn json(&self, _: &str, name: &str) -> Option<&[u8]> {
-        self.budgets.get(name).map(|(_, json)| json.as_bytes())
+    fn json(&self, _: &str, name: &str) -> Option<Cow<'_, [u8]>> {
+        self.budgets
+            .get(name)
+            .map(|(_, json)| json.as_bytes().into())
     }
 
     fn is_terminating(&self, _: &str, name: &str, uid: &str) -> Option<bool> {

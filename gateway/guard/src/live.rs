@@ -1,5 +1,6 @@
 //! The cluster as guards read it: live with the gateway's own credential, or from the watch cache.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -268,7 +269,7 @@ impl Snapshot for CachedResource {
         self.0.revision()
     }
 
-    fn json(&self, namespace: &str, name: &str) -> Option<&[u8]> {
+    fn json(&self, namespace: &str, name: &str) -> Option<Cow<'_, [u8]>> {
         self.0.get(namespace, name).map(Object::json)
     }
 

@@ -18,6 +18,7 @@ mod cluster;
 mod compression;
 #[path = "../../../../gateway/cache/src/tests/contract.rs"]
 mod contract;
+mod differences;
 mod faults;
 mod forwarding;
 mod handover;
@@ -102,6 +103,9 @@ async fn compare_reads(checks: &Checks, cluster: &Cluster, seed: u64) {
         );
     }))
     .await;
+    checks
+        .run("differences", differences::workload(cluster))
+        .await;
     checks
         .run("hand-over", handover::streaming_lists(cluster, seed))
         .await;

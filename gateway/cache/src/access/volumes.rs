@@ -70,12 +70,12 @@ impl NodeVolumes {
         let (candidates, revision) = contents.candidates_on_node(action.namespace, node)?;
         let mut bytes = 0;
         let mut searched = candidates.into_iter().take_while(|pod| {
-            bytes += pod.bytes.len();
+            bytes += pod.stored.len();
             bytes <= SEARCHED_BYTES_MAX
         });
         let pod = searched.find(|pod| {
             pod.namespace() == action.namespace
-                && references::grants(&pod.bytes, node, action.resource, action.name)
+                && references::grants(&pod.stored.read(), node, action.resource, action.name)
         })?;
         Some(PodGrant {
             feed,

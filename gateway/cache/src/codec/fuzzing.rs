@@ -22,8 +22,9 @@ pub fn serve_pod(encoding: Encoding, event: &raw::Event, revision: u64) -> Optio
         return None;
     };
     let mut watch = Vec::new();
-    codec.write_event(&mut watch, "ADDED", &pod.bytes);
-    codec.write_deleted(&mut watch, &pod, revision);
+    let item = pod.stored.read();
+    codec.write_event(&mut watch, "ADDED", &item);
+    codec.write_deleted(&mut watch, &pod, &item, revision);
     codec.write_bookmark(&mut watch, revision, true);
     let meta = ListMeta {
         revision,

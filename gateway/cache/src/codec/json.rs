@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 use sluice_objects::raw;
 
 use super::{Codec, Form, INITIAL_EVENTS_END, ListMeta, Malformed};
-use crate::object::Object;
 
 /// An event's object in the form of a list item.
 pub(super) fn item_of(codec: &Codec, object: &[u8]) -> Result<Vec<u8>, Malformed> {
@@ -91,8 +90,8 @@ pub(super) fn write_event(codec: &Codec, out: &mut Vec<u8>, event_type: &str, it
     out.extend_from_slice(b"}\n");
 }
 
-pub(super) fn with_revision(object: &Object, revision: u64) -> Vec<u8> {
-    let (before, rest) = object.bytes.split_at(object.revision_at);
+pub(super) fn with_revision(item: &[u8], revision_at: usize, revision: u64) -> Vec<u8> {
+    let (before, rest) = item.split_at(revision_at);
     let digits = rest.iter().take_while(|it| it.is_ascii_digit()).count();
     let (_, after) = rest.split_at(digits);
     [before, revision.to_string().as_bytes(), after].concat()

@@ -118,6 +118,8 @@ pub(crate) struct Codec {
     pub(crate) is_namespaced: bool,
     pub(crate) is_custom: bool,
     pub(crate) fields: &'static [Field],
+    /// Whether its objects may be stored as differences from one another.
+    may_share: bool,
     api_version: String,
     kind: String,
     list_kind: String,
@@ -143,12 +145,15 @@ impl Codec {
         };
         Codec {
             is_namespaced,
+            // The size of a difference would tell whoever can write one Secret about the others.
+            may_share: (api_version, kind) != ("v1", "Secret"),
             list_kind: list_kind.to_owned(),
             metadata: (!is_custom).then(|| Arc::new(metadata)),
             ..Codec::of_kind(encoding, api_version, kind, is_custom)
         }
     }
 
+    /// Without what only a feed needs. Its objects stay whole.
     pub(crate) fn of_kind(
         encoding: Encoding,
         api_version: &str,
@@ -161,6 +166,7 @@ impl Codec {
             is_namespaced: false,
             is_custom,
             fields: fields::of(api_version, kind),
+            may_share: false,
             api_version: api_version.to_owned(),
             kind: kind.to_owned(),
             list_kind: String::new(),
@@ -194,29 +200,36 @@ impl Codec {
     }
 
     pub(crate) fn decode_item(&self, item: &[u8]) -> Result<Arc<Object>, Malformed> {
-        Object::new(item, &raw::item(self.encoding, item, self.fields)?)
+        let found = raw::item(self.encoding, item, self.fields)?;
+        let object = Object::new(item, &found, self.may_share)?;
+        // Only in protobuf does this cost nothing. JSON is measured by its first such list.
+        if self.encoding == Encoding::Protobuf {
+            object.metadata_len(|item| protobuf::only_metadata(item).len());
+        }
+        Ok(object)
     }
 
     /// An event's object as an apiserver would list it; `None` if that is the same.
     pub(crate) fn as_listed(&self, object: &Object) -> Option<Arc<Object>> {
         (self.kind == "Service" && self.api_version == "v1").then_some(())?;
-        let item = service::as_listed(self.encoding, &object.bytes)?;
+        let item = service::as_listed(self.encoding, &object.stored.read())?;
         self.decode_item(&item).ok()
     }
 
-    pub(crate) fn uid(&self, object: &Object) -> Option<String> {
+    pub(crate) fn uid(&self, item: &[u8]) -> Option<String> {
         Some(match self.encoding {
-            Encoding::Json => json_path::text(&object.bytes, &json_path::path("metadata.uid")),
-            Encoding::Protobuf => protobuf::uid(&object.bytes)?.to_owned(),
+            Encoding::Json => json_path::text(item, &json_path::path("metadata.uid")),
+            Encoding::Protobuf => protobuf::uid(item)?.to_owned(),
         })
     }
 
     /// `None` if the object has another UID.
     pub(crate) fn is_terminating(&self, object: &Object, uid: &str) -> Option<bool> {
-        let text = |path| json_path::text(&object.bytes, &json_path::path(path));
-        (self.uid(object)? == uid).then(|| match self.encoding {
+        let item = object.stored.read();
+        let text = |path| json_path::text(&item, &json_path::path(path));
+        (self.uid(&item)? == uid).then(|| match self.encoding {
             Encoding::Json => !text("metadata.deletionTimestamp").is_empty(),
-            Encoding::Protobuf => protobuf::is_terminating(&object.bytes),
+            Encoding::Protobuf => protobuf::is_terminating(&item),
         })
     }
 
@@ -242,7 +255,10 @@ impl Codec {
 
     /// How many bytes [`Codec::write_item`] writes.
     pub(crate) fn item_len(&self, object: &Object, is_first: bool) -> usize {
-        let length = self.part(&object.bytes).len();
+        let length = match self.form {
+            Form::Whole => object.stored.len(),
+            Form::Metadata => object.metadata_len(|item| self.part(item).len()),
+        };
         let separator = usize::from(!is_first);
         match (self.encoding, self.form) {
             (Encoding::Json, Form::Whole) => separator + length,
@@ -252,7 +268,8 @@ impl Codec {
     }
 
     pub(crate) fn write_item(&self, out: &mut Vec<u8>, object: &Object, is_first: bool) {
-        let item = self.part(&object.bytes);
+        let whole = object.stored.read();
+        let item = self.part(&whole);
         match self.encoding {
             Encoding::Json if is_first => {}
             Encoding::Json => out.push(b','),
@@ -267,7 +284,8 @@ impl Codec {
 
     /// The body of a GET.
     pub(crate) fn whole_object(&self, object: &Object) -> Vec<u8> {
-        let item = self.part(&object.bytes);
+        let whole = object.stored.read();
+        let item = self.part(&whole);
         let mut out = Vec::with_capacity(self.type_prefix.len() + item.len() + 16);
         match self.encoding {
             Encoding::Json => {
@@ -289,10 +307,17 @@ impl Codec {
     }
 
     /// An object that was deleted or left a selector has its last state and the event's version.
-    pub(crate) fn write_deleted(&self, out: &mut Vec<u8>, object: &Object, revision: u64) {
+    /// `item` is its bytes.
+    pub(crate) fn write_deleted(
+        &self,
+        out: &mut Vec<u8>,
+        object: &Object,
+        item: &[u8],
+        revision: u64,
+    ) {
         let item = match self.encoding {
-            Encoding::Json => json::with_revision(object, revision),
-            Encoding::Protobuf => protobuf::with_revision(object, revision),
+            Encoding::Json => json::with_revision(item, object.revision_at, revision),
+            Encoding::Protobuf => protobuf::with_revision(item, revision),
         };
         self.write_event(out, "DELETED", &item);
     }

@@ -10,7 +10,6 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use sluice_objects::protobuf::wire::{Content, MAGIC, find};
 
 use super::{Codec, INITIAL_EVENTS_END, ListMeta};
-use crate::object::Object;
 
 /// The empty `contentEncoding` and `contentType`, which apiservers always write.
 const ENVELOPE_END: &[u8] = b"\x1a\x00\x22\x00";
@@ -142,11 +141,11 @@ pub(crate) fn replace(message: &[u8], path: &[u32], content: &[u8]) -> Option<Ve
     Some(out)
 }
 
-pub(super) fn with_revision(object: &Object, revision: u64) -> Vec<u8> {
+pub(super) fn with_revision(item: &[u8], revision: u64) -> Vec<u8> {
     let path = [METADATA, RESOURCE_VERSION];
     let version = revision.to_string();
     // The object was decoded with a resource version, so both fields exist.
-    replace(&object.bytes, &path, version.as_bytes()).unwrap_or_else(|| object.bytes.to_vec())
+    replace(item, &path, version.as_bytes()).unwrap_or_else(|| item.to_vec())
 }
 
 pub(super) fn bookmark(revision: u64, ends_list: bool) -> Vec<u8> {

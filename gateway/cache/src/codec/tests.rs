@@ -39,8 +39,9 @@ fn events_round_trip_byte_by_byte() {
         assert_eq!([0, 1, 4].map(|it| object.field(it)), ["x", "", "true"]);
 
         let mut stream = Vec::new();
-        codec.write_event(&mut stream, "ADDED", &object.bytes);
-        codec.write_deleted(&mut stream, &object, 1000);
+        let item = object.stored.read();
+        codec.write_event(&mut stream, "ADDED", &item);
+        codec.write_deleted(&mut stream, &object, &item, 1000);
         codec.write_bookmark(&mut stream, 1001, true);
         let mut framer = Framer::new(encoding, 1000);
         let mut events = Vec::new();
@@ -59,11 +60,11 @@ fn events_round_trip_byte_by_byte() {
         else {
             panic!("unexpected events in {encoding:?}");
         };
-        assert_eq!(put.bytes, object.bytes);
+        assert_eq!(put.stored.read(), item);
         assert_eq!(deleted.resource_version(), 1000);
-        assert_eq!(deleted.bytes.len(), object.bytes.len() + 3);
+        assert_eq!(deleted.stored.len(), item.len() + 3);
         if encoding == Encoding::Json {
-            let deleted: Value = serde_json::from_slice(&deleted.bytes).unwrap();
+            let deleted: Value = serde_json::from_slice(&deleted.json()).unwrap();
             assert_eq!(
                 deleted["metadata"]["annotations"],
                 json!({"resourceVersion": "9"})
@@ -116,7 +117,7 @@ fn the_uid_and_the_deletion_timestamp_are_read_in_both_encodings() {
             let object = codec.decode_item(&item).unwrap();
             assert_eq!(codec.is_terminating(&object, "u"), Some(is_terminating));
             assert_eq!(codec.is_terminating(&object, "earlier"), None);
-            assert_eq!(codec.uid(&object).unwrap(), "u");
+            assert_eq!(codec.uid(&item).unwrap(), "u");
         }
     }
 }

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use sluice_proxy::gzip::Block;
 
 use super::snapshot::Items;
+use super::store::Store;
 use crate::budget::{Budget, Charge, Use};
 use crate::codec::{Codec, Form};
 use crate::object::Object;
@@ -103,7 +104,7 @@ impl Blocks {
         let objects = take_run(items);
         let mut raw = buffer_for(&objects);
         for object in &objects {
-            codec.write_event(&mut raw, "ADDED", &object.bytes);
+            codec.write_event(&mut raw, "ADDED", &object.stored.read());
         }
         let raw = Bytes::from(raw);
         let compress = || Block::compress(&raw, false);
@@ -147,11 +148,11 @@ impl Blocks {
         block
     }
 
-    /// Drops unused blocks, and limits the rest to a quarter of the objects' size.
-    pub(super) fn sweep(&self, object_bytes: u64, now: Instant) {
+    /// Drops unused blocks, and limits new ones to `bytes_max`.
+    pub(super) fn sweep(&self, bytes_max: u64, now: Instant) {
         let table = &mut *self.0.lock();
-        table.bytes_max = object_bytes / 4;
-        let is_over = !table.charge.budget().has_free(0) || object_bytes == 0;
+        table.bytes_max = bytes_max;
+        let is_over = !table.charge.budget().has_free(0) || bytes_max == 0;
         table.entries.retain(|_, entry| {
             let keeps = !is_over && now.saturating_duration_since(entry.used) < KEEP_UNUSED_FOR;
             if !keeps {
@@ -162,12 +163,18 @@ impl Blocks {
     }
 }
 
+/// Blocks may take a quarter of the objects' size, but no more than their memory. A lower bound would
+/// leave no room for one whole list of large workloads, and each list would compress the rest anew.
+pub(super) fn bytes_max(store: &Store) -> u64 {
+    (store.raw_bytes() / 4).min(store.held_bytes())
+}
+
 fn take_run(items: &mut Items) -> Vec<Arc<Object>> {
     let mut objects = Vec::new();
     let mut bytes = 0;
     items.take_while(|object| {
         objects.push(Arc::clone(object));
-        bytes += object.bytes.len();
+        bytes += object.stored.len();
         let is_boundary = bytes >= BLOCK_BYTES_MIN && object.key_hash.is_multiple_of(BOUNDARY_ODDS);
         !is_boundary && bytes < BLOCK_BYTES_MAX
     });
@@ -176,7 +183,7 @@ fn take_run(items: &mut Items) -> Vec<Arc<Object>> {
 
 /// With space for the envelopes of events.
 fn buffer_for(objects: &[Arc<Object>]) -> Vec<u8> {
-    Vec::with_capacity(objects.iter().map(|object| object.bytes.len() + 128).sum())
+    Vec::with_capacity(objects.iter().map(|object| object.stored.len() + 128).sum())
 }
 
 impl Table {

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 
+use super::recent_items::with_item;
 use super::ring::Change;
 use crate::codec::{Codec, Form};
 use crate::object::Object;
@@ -48,7 +49,7 @@ impl<'a> EventFrame<'a> {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.out.len() + self.single.map_or(0, |it| it.object.bytes.len())
+        self.out.len() + self.single.map_or(0, |it| it.object.stored.len())
     }
 
     /// An object that enters the selection is added, and one that leaves it is deleted. Returns
@@ -80,14 +81,12 @@ impl<'a> EventFrame<'a> {
     }
 
     fn write(&mut self, event: Event<'_>) {
-        match event.event_type {
-            "DELETED" => self
-                .codec
-                .write_deleted(&mut self.out, event.object, event.revision),
-            other => self
-                .codec
-                .write_event(&mut self.out, other, &event.object.bytes),
-        }
+        let codec = self.codec;
+        let out = &mut self.out;
+        with_item(event.object, |item| match event.event_type {
+            "DELETED" => codec.write_deleted(out, event.object, item, event.revision),
+            other => codec.write_event(out, other, item),
+        });
     }
 
     pub(super) fn finish(mut self) -> Bytes {

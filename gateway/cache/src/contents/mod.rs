@@ -7,10 +7,12 @@
 //! can therefore fall between two. The remaining ones are then marked as late, and a watch from
 //! that revision begins with them.
 
+mod bases;
 mod blocks;
 mod events;
 mod history;
 mod key_set;
+mod recent_items;
 mod ring;
 mod snapshot;
 mod store;
@@ -20,9 +22,13 @@ mod wakeups;
 mod watchers;
 
 #[cfg(test)]
+mod difference_tests;
+#[cfg(test)]
 mod fault_tests;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod workloads;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -139,7 +145,9 @@ pub(crate) struct Sizes {
     pub(crate) objects: u64,
     pub(crate) raw_bytes: u64,
     pub(crate) held_bytes: u64,
+    /// What the history would take if its objects were whole.
     pub(crate) ring_bytes: u64,
+    pub(crate) ring_held_bytes: u64,
     pub(crate) compressed_bytes: u64,
     pub(crate) watchers: u64,
 }
@@ -247,11 +255,14 @@ impl Contents {
                 let old = old.ok_or_else(|| Malformed::new("an unknown object was deleted"))?;
                 (Some(old), None)
             } else {
-                let stored = listed.as_ref().unwrap_or(&object);
-                (state.store.put(&self.codec, stored), Some(object))
+                let (stored, old) = state
+                    .store
+                    .put(&self.codec, listed.as_ref().unwrap_or(&object));
+                (old, Some(if listed.is_some() { object } else { stored }))
             };
             let change = Change {
-                old,
+                old_bytes: old.as_ref().map_or(0, |old| old.released_bytes),
+                old: old.map(|old| old.object),
                 new,
                 revision,
                 at: now,
@@ -279,9 +290,9 @@ impl Contents {
     pub(crate) fn refresh(&self, object: &Arc<Object>) {
         let state = &mut *self.state.write();
         if state.shows(object, false)
-            && let Some(old) = state.store.put(&self.codec, object)
+            && let (_, Some(old)) = state.store.put(&self.codec, object)
         {
-            old.charge_as_retained(&self.budget);
+            old.object.charge_as_retained(&self.budget);
         }
     }
 
@@ -321,7 +332,7 @@ impl Contents {
             state.recent.pop_front();
         }
         let oldest = state.oldest_exact();
-        let raw_bytes = state.store.raw_bytes();
+        let blocks_max = blocks::bytes_max(&state.store);
         let is_kept = |it: u64| it >= oldest && state.ring.position_above(it).is_some();
         let mut rewound = self.rewound.lock();
         let (kept, dropped): (VecDeque<_>, _) = rewound
@@ -330,7 +341,7 @@ impl Contents {
         *rewound = kept;
         // The locks are released first, because freeing the old trees can take a while.
         drop((rewound, state, dropped));
-        self.blocks.sweep(raw_bytes, now);
+        self.blocks.sweep(blocks_max, now);
     }
 
     /// Frees the objects and refuses new reads. Watchers can still read what is in the ring.
@@ -598,6 +609,7 @@ impl Contents {
             raw_bytes: state.store.raw_bytes(),
             held_bytes: state.store.held_bytes(),
             ring_bytes: state.ring.bytes(),
+            ring_held_bytes: state.ring.held_bytes(),
             compressed_bytes,
             watchers: state.watchers.len() as u64,
         }

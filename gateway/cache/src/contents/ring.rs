@@ -1,4 +1,7 @@
 //! Recent changes in revision order, bounded by age and bytes. All watchers read from it.
+//!
+//! The budget counts its objects as if they were whole. A busy history always fills its share, so it
+//! would otherwise only grow longer, and take the memory that differences save.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,6 +16,9 @@ const KEEP_FOR: Duration = Duration::from_secs(600);
 /// The position of a new ring's first change. It leaves room for older ones.
 const FIRST_POSITION: u64 = 1 << 32;
 
+/// A queue has up to twice the space that it uses.
+const CHANGE_BYTES: u64 = 2 * size_of::<Change>() as u64;
+
 /// One change of one object.
 #[derive(Clone, Debug)]
 pub struct Change {
@@ -20,6 +26,8 @@ pub struct Change {
     pub old: Option<Arc<Object>>,
     /// The object after; `None` if it was deleted.
     pub new: Option<Arc<Object>>,
+    /// The memory that `old` adds to that of the store and of later changes.
+    pub(crate) old_bytes: u64,
     pub(crate) revision: u64,
     pub(crate) at: Instant,
     /// A reader was given this revision before the change arrived, in the middle of a transaction.
@@ -34,8 +42,12 @@ impl Change {
 
     /// The new version is charged to the store, and to the change that replaces it.
     fn held_bytes(&self) -> u64 {
-        let old = self.old.as_deref().map_or(0, Object::held_bytes);
-        old + 2 * size_of::<Change>() as u64
+        self.old_bytes + CHANGE_BYTES
+    }
+
+    fn charged_bytes(&self) -> u64 {
+        let whole = self.old.as_deref().map_or(0, Object::whole_bytes);
+        whole.max(self.old_bytes) + CHANGE_BYTES
     }
 }
 
@@ -60,6 +72,7 @@ pub(super) struct Ring {
     first_position: u64,
     has_dropped: bool,
     floor: Floor,
+    held_bytes: u64,
     charge: Charge,
 }
 
@@ -73,12 +86,22 @@ impl Ring {
                 revision,
                 is_late: false,
             },
+            held_bytes: 0,
             charge: budget.charge(Use::Events),
         }
     }
 
     pub(super) fn bytes(&self) -> u64 {
         self.charge.bytes()
+    }
+
+    pub(super) fn held_bytes(&self) -> u64 {
+        self.held_bytes
+    }
+
+    fn count(&mut self, change: &Change) {
+        self.held_bytes += change.held_bytes();
+        self.charge.add(change.charged_bytes());
     }
 
     pub(super) fn floor(&self) -> u64 {
@@ -96,7 +119,7 @@ impl Ring {
 
     pub(super) fn push(&mut self, change: Change) {
         let now = change.at;
-        self.charge.add(change.held_bytes());
+        self.count(&change);
         self.changes.push_back(change);
         self.trim(now);
     }
@@ -110,7 +133,7 @@ impl Ring {
         for mut change in changes.into_iter().rev() {
             // Changes age in their order.
             change.at = self.changes.front().map_or(change.at, |next| next.at);
-            self.charge.add(change.held_bytes());
+            self.count(&change);
             self.changes.push_front(change);
             self.first_position -= 1;
         }
@@ -141,7 +164,8 @@ impl Ring {
 
     fn pop(&mut self) {
         if let Some(oldest) = self.changes.pop_front() {
-            self.charge.release(oldest.held_bytes());
+            self.held_bytes -= oldest.held_bytes();
+            self.charge.release(oldest.charged_bytes());
             self.floor = Floor {
                 revision: oldest.revision,
                 is_late: oldest.is_late,

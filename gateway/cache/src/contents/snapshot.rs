@@ -40,7 +40,7 @@ impl Snapshot {
         let matches = matches.filter(|it| selector.matches(it)).take(limit);
         let mut bytes = 0;
         matches.enumerate().any(|(index, object)| {
-            bytes += object.bytes.len() as u64;
+            bytes += object.stored.len() as u64;
             bytes >= bytes_min || index + 1 == INLINE_SCAN_MAX
         })
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 
+use super::bases::compact;
 use super::key_set::KeySet;
 use crate::budget::{Budget, Charge, Use};
 use crate::codec::Codec;
@@ -19,6 +20,13 @@ const CANDIDATES_MAX: usize = 4096;
 /// The memory of one key in a set, and of a set's slot in the index.
 const ENTRY_BYTES: u64 = 28;
 const SET_BYTES: u64 = 80;
+
+/// A version that has left the store.
+pub(crate) struct Removed {
+    pub(super) object: Arc<Object>,
+    /// The memory that the store no longer counts. That includes a base which has no user left.
+    pub(super) released_bytes: u64,
+}
 
 pub(crate) struct Store {
     objects: Objects,
@@ -57,7 +65,7 @@ impl Store {
         &self.objects
     }
 
-    pub(super) fn raw_bytes(&self) -> u64 {
+    pub(crate) fn raw_bytes(&self) -> u64 {
         self.raw_bytes
     }
 
@@ -65,38 +73,59 @@ impl Store {
         self.charge.bytes()
     }
 
-    /// Returns the version that it replaces.
-    pub(crate) fn put(&mut self, codec: &Codec, object: &Arc<Object>) -> Option<Arc<Object>> {
-        let old = self
-            .objects
-            .insert(Arc::clone(&object.key), Arc::clone(object));
-        self.raw_bytes += object.bytes.len() as u64;
-        self.charge.add(object.held_bytes());
-        if let Some(old) = &old {
-            self.release(old);
-            if Term::indexed(codec, old).eq(Term::indexed(codec, object)) {
-                return Some(Arc::clone(old));
+    /// Returns the object as it is stored, and the version that it replaces.
+    pub(crate) fn put(
+        &mut self,
+        codec: &Codec,
+        object: &Arc<Object>,
+    ) -> (Arc<Object>, Option<Removed>) {
+        let object = compact(&self.objects, object);
+        let key = Arc::clone(&object.key);
+        let old = self.objects.insert(key, Arc::clone(&object));
+        // The new version comes first, so that a base which both use stays with the store.
+        self.acquire(&object);
+        let old = old.map(|old| self.release(old));
+        match old.as_ref().map(|old| &*old.object) {
+            Some(old) if Term::indexed(codec, old).eq(Term::indexed(codec, &object)) => {}
+            Some(old) => {
+                self.unindex(codec, old);
+                self.index(codec, &object);
             }
-            self.unindex(codec, old);
+            None => self.index(codec, &object),
         }
+        (object, old)
+    }
+
+    pub(super) fn remove(&mut self, codec: &Codec, key: &str) -> Option<Removed> {
+        let old = self.objects.remove(key)?;
+        self.unindex(codec, &old);
+        Some(self.release(old))
+    }
+
+    /// A base counts once, for as long as any current object uses it.
+    fn acquire(&mut self, object: &Object) {
+        let is_first_user = object.stored.base().is_some_and(|base| base.add_user());
+        self.raw_bytes += object.stored.len() as u64;
+        self.charge.add(object_bytes(object, is_first_user));
+    }
+
+    fn release(&mut self, object: Arc<Object>) -> Removed {
+        let is_last_user = object.stored.base().is_some_and(|base| base.remove_user());
+        let released_bytes = object_bytes(&object, is_last_user);
+        self.raw_bytes -= object.stored.len() as u64;
+        self.charge.release(released_bytes);
+        Removed {
+            object,
+            released_bytes,
+        }
+    }
+
+    fn index(&mut self, codec: &Codec, object: &Object) {
         for term in Term::indexed(codec, object) {
             let keys = self.index.entry(term).or_default();
             self.charge.add(entry_bytes(keys.is_empty()));
             keys.insert(Arc::clone(&object.key));
         }
-        old
-    }
-
-    pub(super) fn remove(&mut self, codec: &Codec, key: &str) -> Option<Arc<Object>> {
-        let old = self.objects.remove(key)?;
-        self.release(&old);
-        self.unindex(codec, &old);
-        Some(old)
-    }
-
-    fn release(&mut self, object: &Object) {
-        self.raw_bytes -= object.bytes.len() as u64;
-        self.charge.release(object.held_bytes());
     }
 
     fn unindex(&mut self, codec: &Codec, object: &Object) {
@@ -134,6 +163,14 @@ impl Store {
                 .filter_map(|key| self.objects.get(key).cloned())
                 .collect(),
         )
+    }
+}
+
+fn object_bytes(object: &Object, with_base: bool) -> u64 {
+    if with_base {
+        object.held_bytes()
+    } else {
+        object.own_bytes()
     }
 }
 

@@ -33,7 +33,7 @@ impl Feed {
 
     /// Whether finding out that the cluster is quiet saves more than it costs.
     pub(crate) fn gains_from_quiet(&self) -> bool {
-        self.bytes() >= SMALL_BYTES || !self.has_few_readers()
+        self.raw_bytes() >= SMALL_BYTES || !self.has_few_readers()
     }
 
     pub(crate) fn note_check(&self) {

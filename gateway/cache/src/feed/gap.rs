@@ -35,7 +35,7 @@ impl Gap {
         let (objects, revision) = contents.objects()?;
         let hasher = RandomState::default();
         let digesting = blocking(move || {
-            let digests = objects.values().map(|it| hasher.hash_one(&it.bytes));
+            let digests = objects.values().map(|it| hasher.hash_one(it.stored.read()));
             let mut digests: Vec<u64> = digests.collect();
             digests.sort_unstable();
             Ok((digests, hasher))
@@ -70,7 +70,7 @@ impl Gap {
         // Read first, so that the object is known to be unchanged up to it.
         let revision = contents.revision();
         let object = contents.get(selector.single_key()?)?;
-        let digest = self.hasher.hash_one(&object.bytes);
+        let digest = self.hasher.hash_one(object.stored.read());
         let is_unchanged = self.before.contains(&seen)
             && object.resource_version() <= seen
             && self.digests.binary_search(&digest).is_ok();

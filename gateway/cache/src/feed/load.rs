@@ -141,7 +141,13 @@ async fn fill<'a>(
         feed.note_page();
         let bytes: u64 = page.items.iter().map(|it| it.len() as u64).sum();
         let count = store.objects().len() + page.items.len();
-        feed.note_size(store.held_bytes() + bytes, count, pages.remaining);
+        let raw_bytes = store.raw_bytes() + bytes;
+        feed.note_size(
+            store.held_bytes() + bytes,
+            raw_bytes,
+            count,
+            pages.remaining,
+        );
         shared.make_room(feed, Some(bytes))?;
         let codec = Arc::clone(codec);
         let adding = blocking(move || {
@@ -152,7 +158,7 @@ async fn fill<'a>(
         });
         store = adding.await.map_err(SourceError::from)?;
         drop(permit);
-        feed.note_size(store.held_bytes(), count, pages.remaining);
+        feed.note_size(store.held_bytes(), raw_bytes, count, pages.remaining);
         shared.make_room(feed, Some(0))?;
         // Evicted feeds keep their memory until their watches have left.
         while shared.budget.object_excess(Some(0)) > shared.budget.reserve() {

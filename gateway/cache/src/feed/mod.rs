@@ -251,6 +251,7 @@ pub(crate) struct Feed {
     expected_bytes: AtomicU64,
     /// The part of that which it has read.
     known_bytes: AtomicU64,
+    expected_raw_bytes: AtomicU64,
     health: Mutex<Health>,
     previous: Mutex<PreviousContents>,
     last_check: Mutex<Option<Check>>,
@@ -281,6 +282,7 @@ impl Feed {
             evicted: AtomicBool::new(false),
             expected_bytes: AtomicU64::new(0),
             known_bytes: AtomicU64::new(0),
+            expected_raw_bytes: AtomicU64::new(0),
             health: Mutex::default(),
             previous: Mutex::default(),
             last_check: Mutex::default(),
@@ -334,13 +336,22 @@ impl Feed {
         held.unwrap_or_else(|| self.expected_bytes.load(Ordering::Relaxed))
     }
 
+    /// Their encoded size in the same way, which stands for an apiserver's work.
+    pub(crate) fn raw_bytes(&self) -> u64 {
+        let raw = self.contents().map(|contents| contents.sizes().raw_bytes);
+        raw.unwrap_or_else(|| self.expected_raw_bytes.load(Ordering::Relaxed))
+    }
+
     /// The least that its objects would take.
     pub(crate) fn known_bytes(&self) -> u64 {
         self.known_bytes.load(Ordering::Relaxed)
     }
 
-    /// Records that `count` objects take `bytes`, and that `remaining` others follow.
-    fn note_size(&self, bytes: u64, count: usize, remaining: u64) {
+    /// Records that `count` objects of `raw_bytes` take `bytes`, and that `remaining` others follow.
+    fn note_size(&self, bytes: u64, raw_bytes: u64, count: usize, remaining: u64) {
+        let expected_raw = extrapolate(raw_bytes, count, remaining);
+        self.expected_raw_bytes
+            .store(expected_raw, Ordering::Relaxed);
         self.known_bytes.store(bytes, Ordering::Relaxed);
         let expected = extrapolate(bytes, count, remaining);
         self.expected_bytes.store(expected, Ordering::Relaxed);
@@ -567,7 +578,8 @@ impl Feed {
             stop = verify::verify_after_resuming(self, &contents, version, &resumed) => stop,
             never = backfill::run(self, &contents) => match never {},
         };
-        self.note_size(contents.sizes().held_bytes, 0, 0);
+        let sizes = contents.sizes();
+        self.note_size(sizes.held_bytes, sizes.raw_bytes, 0, 0);
         if matches!(stop, Stop::Mismatch(_) | Stop::Redefined | Stop::Upgraded) {
             contents.mark_wrong();
             self.previous.lock().wrong = Some(WrongContents {
@@ -734,7 +746,7 @@ impl Feed {
             objects: sizes.objects,
             object_bytes: sizes.raw_bytes,
             held_bytes: sizes.held_bytes,
-            history_bytes: sizes.ring_bytes,
+            history_bytes: sizes.ring_held_bytes,
             compressed_bytes: sizes.compressed_bytes,
             resource_version: contents
                 .map(|it| it.revision().to_string())

@@ -36,11 +36,11 @@ struct Digest {
 }
 
 impl Digest {
-    fn with<'a>(self, items: impl Iterator<Item = &'a [u8]>) -> Self {
+    fn with(self, items: impl Iterator<Item = impl AsRef<[u8]>>) -> Self {
         let hasher = foldhash::quality::FixedState::default();
         items.fold(self, |digest, item| Digest {
             objects: digest.objects + 1,
-            sum: digest.sum.wrapping_add(hasher.hash_one(item)),
+            sum: digest.sum.wrapping_add(hasher.hash_one(item.as_ref())),
         })
     }
 }
@@ -130,7 +130,7 @@ async fn refresh(
             }
             if ours
                 .get(&*object.key)
-                .is_some_and(|held| held.bytes != object.bytes)
+                .is_some_and(|held| held.stored.read() != object.stored.read())
             {
                 contents.refresh(object);
                 replaced += 1;
@@ -287,14 +287,15 @@ async fn compare(
     includes_warnings: bool,
 ) -> Result<Option<Malformed>, SourceError> {
     let (objects, revision) = contents.objects().ok_or(SourceError::Expired)?;
-    let ours = blocking(move || Ok(Digest::default().with(objects.values().map(|it| &*it.bytes))));
+    let ours =
+        blocking(move || Ok(Digest::default().with(objects.values().map(|it| it.stored.read()))));
     let ours = ours.await?;
     let mut pages = feed.source(endpoint).pages(Some(revision));
     let mut theirs = Digest::default();
     loop {
         let permit = feed.reserve_page().await;
         match pages.next(&permit).await? {
-            Some(page) => theirs = theirs.with(page.items.iter().map(|it| &**it)),
+            Some(page) => theirs = theirs.with(page.items.iter()),
             None => break,
         }
     }

@@ -99,7 +99,7 @@ impl ListBody {
             self.codec
                 .write_item(&mut out, object, std::mem::take(&mut is_first));
             // Stops before the buffer would grow, if the next object is of a similar size.
-            out.len() + object.bytes.len() + 512 <= FRAME_BYTES
+            out.len() + object.stored.len() + 512 <= FRAME_BYTES
         });
         if items.is_empty() {
             out.extend(self.tail.take().unwrap_or_default());

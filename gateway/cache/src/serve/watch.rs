@@ -245,8 +245,8 @@ impl WatchBody {
                 if out.len() >= FRAME_BYTES / 16 {
                     out.reserve_exact(FRAME_BYTES.saturating_sub(out.len()));
                 }
-                codec.write_event(out, "ADDED", &object.bytes);
-                out.len() + object.bytes.len() + 512 <= FRAME_BYTES
+                codec.write_event(out, "ADDED", &object.stored.read());
+                out.len() + object.stored.len() + 512 <= FRAME_BYTES
             });
             items.is_empty()
         })?;

@@ -1,4 +1,6 @@
 //! Under random writes and faults, every watcher sees exactly the source's events, or a 410.
+//!
+//! With odd seeds, the objects are large enough to be stored as differences.
 
 use std::cell::Cell;
 
@@ -20,6 +22,8 @@ struct Informer {
     pause: Duration,
     seen: Cell<u64>,
     cached_events: Cell<usize>,
+    /// Those of them for which the cache holds a difference.
+    differences: Cell<usize>,
 }
 
 impl Informer {
@@ -55,8 +59,11 @@ impl Informer {
                 assert!((self.seen.get()..unseen).contains(&revision), "{line}");
             } else {
                 assert_eq!(Some((revision, line)), next, "{}", self.selector);
-                self.cached_events
-                    .update(|count| count + usize::from(watch.result == "hit"));
+                if watch.result == "hit" {
+                    self.cached_events.update(|count| count + 1);
+                    let differences = usize::from(is_difference(gateway, revision));
+                    self.differences.update(|count| count + differences);
+                }
             }
             self.seen.set(revision);
         }
@@ -72,17 +79,27 @@ impl Informer {
         let info = request(self.selector);
         let written = gateway.apiserver.revision();
         let mut reply = gateway.send("informer", info.clone()).await?;
-        let list: Value = serde_json::from_str(&reply.next().await?).unwrap();
+        let body = reply.next().await?;
+        let list: Value = serde_json::from_str(&body).unwrap();
         let version = list["metadata"]["resourceVersion"].as_str();
         let revision: u64 = version.unwrap().parse().unwrap();
         assert!(revision >= written, "{list}");
-        assert_eq!(
-            list["items"],
-            gateway.apiserver.state.borrow().items(&info, revision)
-        );
+        let items = gateway.apiserver.state.borrow().items(&info, revision);
+        assert!(body.contains(&format!(r#""items":{items}"#)), "{body}");
         self.seen.set(revision);
         Some(())
     }
+}
+
+/// Whether the history has the object of this revision as a difference.
+fn is_difference(gateway: &Gateway, revision: u64) -> bool {
+    let feeds = gateway.cache.feeds.load();
+    let contents = feeds.iter().filter_map(|feed| feed.contents());
+    let changes = contents.filter_map(|contents| contents.changes(revision - 1, revision));
+    let mut objects = changes
+        .flatten()
+        .filter_map(|change| change.new.or(change.old));
+    objects.any(|object| object.stored.is_difference())
 }
 
 async fn disturb(rng: &mut Rng, apiserver: &ApiServer, gateways: &watch::Sender<Gateway>) {
@@ -104,9 +121,12 @@ async fn disturb(rng: &mut Rng, apiserver: &ApiServer, gateways: &watch::Sender<
             14..22 => sleep(Duration::from_millis(1 << rng.u8(6..15))).await,
             22 => one.set(|endpoint| endpoint.is_unready = true),
             // The history then holds only a few events, and overtakes slow readers.
-            23 => gateways
-                .borrow()
-                .configure(|settings| settings.memory_limit = 12 << 10),
+            23 => {
+                let limit = (12 << 10) + 32 * apiserver.state.borrow().annotation_bytes as u64;
+                gateways
+                    .borrow()
+                    .configure(|settings| settings.memory_limit = limit);
+            }
             _ => {
                 let color = rng.choice([None, Some("red"), Some("blue")]).unwrap();
                 apiserver.write(rng.choice(["a", "b", "c", "d", "e"]).unwrap(), color);
@@ -120,10 +140,12 @@ async fn disturb(rng: &mut Rng, apiserver: &ApiServer, gateways: &watch::Sender<
 #[tokio::test(start_paused = true)]
 async fn watchers_see_exactly_the_sources_events_or_a_410() {
     let mut cached_events = 0;
+    let mut differences = 0;
     for seed in 0..SEEDS {
         println!("seed {seed}");
         let mut rng = Rng::with_seed(seed);
         let apiserver = ApiServer::new(rng.usize(1..=2));
+        apiserver.change(|state| state.annotation_bytes = if seed % 2 == 1 { 1200 } else { 0 });
         let first = apiserver.write("a", Some("red"));
         let gateways = watch::Sender::new(Gateway::cold(&apiserver));
         let informers = (0..WATCHERS).map(|node| Informer {
@@ -132,6 +154,7 @@ async fn watchers_see_exactly_the_sources_events_or_a_410() {
             pause: rng.choice([Duration::ZERO, SECOND / 10, SECOND]).unwrap(),
             seen: Cell::new(first),
             cached_events: Cell::new(0),
+            differences: Cell::new(0),
         });
         let informers: Vec<_> = informers.collect();
         let running = informers
@@ -145,10 +168,12 @@ async fn watchers_see_exactly_the_sources_events_or_a_410() {
         for informer in &informers {
             assert_eq!(informer.next_expected(&apiserver), None);
             cached_events += informer.cached_events.get();
+            differences += informer.differences.get();
         }
     }
     assert!(
         cached_events > 1000,
         "the cache served only {cached_events} events"
     );
+    assert!(differences > 200, "only {differences} were differences");
 }

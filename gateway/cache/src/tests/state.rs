@@ -98,6 +98,8 @@ pub(super) struct State {
     pub(super) lease_renewed_at: Option<u64>,
     /// No endpoint has been ready since it went down.
     pub(super) is_starting: bool,
+    /// Each red object has an annotation of this size, and any other a longer one.
+    pub(super) annotation_bytes: usize,
 }
 
 impl State {
@@ -122,11 +124,11 @@ impl State {
                 .objects_at(revision)
                 .into_iter()
                 .filter(|(name, (color, _))| selects(info, name, color))
-                .map(|(name, (color, written))| json!({"metadata": metadata(name, color, written)}))
+                .map(|(name, (color, written))| json!({"metadata": self.metadata(name, color, written)}))
                 .collect(),
             ("leases", _) => {
                 let renewed = self.lease_renewed_at.unwrap_or(0).min(revision);
-                json!([{"metadata": metadata("apiserver", "red", renewed)}])
+                json!([{"metadata": self.metadata("apiserver", "red", renewed)}])
             }
             ("clusterroles", "") => json!([{
                 "metadata": {"name": "reader", "resourceVersion": "1"},
@@ -207,19 +209,24 @@ impl State {
                 [Some(_), Some(new)] => ("MODIFIED", new),
                 [Some(old), None] => ("DELETED", old),
             };
-            let metadata = metadata(&write.name, color, write.revision);
+            let metadata = self.metadata(&write.name, color, write.revision);
             Some((write.revision, event(event_type, &metadata)))
         })
+    }
+
+    fn metadata(&self, name: &str, color: &str, revision: u64) -> Value {
+        let mut metadata = json!({"name": name, "namespace": "default", "resourceVersion": revision.to_string(), "labels": {"color": color}});
+        if self.annotation_bytes > 0 {
+            let note = color.repeat(self.annotation_bytes / "red".len());
+            metadata["annotations"] = json!({"note": note});
+        }
+        metadata
     }
 }
 
 fn selects(info: &RequestInfo, name: &str, color: &str) -> bool {
     let wanted = info.label_selector().strip_prefix("color=");
     wanted.is_none_or(|wanted| wanted == color) && ["", name].contains(&info.name())
-}
-
-fn metadata(name: &str, color: &str, revision: u64) -> Value {
-    json!({"name": name, "namespace": "default", "resourceVersion": revision.to_string(), "labels": {"color": color}})
 }
 
 pub(super) fn event(event_type: &str, metadata: &Value) -> String {

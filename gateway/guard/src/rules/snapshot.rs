@@ -1,5 +1,7 @@
 //! What the rules see of the watch cache.
 
+use std::borrow::Cow;
+
 use super::object::Labelled;
 
 /// The cached objects of one resource at one revision.
@@ -8,7 +10,7 @@ pub trait Snapshot: Send + Sync {
     fn revision(&self) -> u64;
 
     /// One object as JSON.
-    fn json(&self, namespace: &str, name: &str) -> Option<&[u8]>;
+    fn json(&self, namespace: &str, name: &str) -> Option<Cow<'_, [u8]>>;
 
     /// Whether an object has a `deletionTimestamp`; `None` unless it exists with this UID.
     fn is_terminating(&self, namespace: &str, name: &str, uid: &str) -> Option<bool>;

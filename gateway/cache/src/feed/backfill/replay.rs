@@ -148,8 +148,10 @@ impl Replay<'_> {
             let current = self.contents.get(&key);
             let same = current.filter(|current| current.resource_version() == revision);
             let new = (event_type != EventType::Deleted).then(|| same.unwrap_or(object));
+            let old = latest.insert(key, new.clone()).flatten();
             Change {
-                old: latest.insert(key, new.clone()).flatten(),
+                old_bytes: old.as_deref().map_or(0, Object::held_bytes),
+                old,
                 new,
                 revision,
                 at: clock::now(),

@@ -188,7 +188,7 @@ impl Expected {
         (page.bytes <= 2 * BYTES_MAX).then_some(())?;
         let mut stream = Vec::new();
         page.items.take_while(|object| {
-            codec.write_event(&mut stream, "ADDED", &object.bytes);
+            codec.write_event(&mut stream, "ADDED", &object.stored.read());
             true
         });
         codec.write_bookmark(&mut stream, theirs.revision, true);

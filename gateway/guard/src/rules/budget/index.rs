@@ -61,7 +61,8 @@ impl BudgetIndex {
         });
         for (namespace, name) in changed {
             self.remove(&namespace, &name);
-            if let Some(Ok(object)) = snapshot.json(&namespace, &name).map(json::read) {
+            let text = snapshot.json(&namespace, &name);
+            if let Some(Ok(object)) = text.as_deref().map(json::read) {
                 self.insert(&object);
             }
         }

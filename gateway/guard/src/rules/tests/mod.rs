@@ -14,6 +14,7 @@ mod search;
 mod shared;
 mod subresources;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,9 +100,9 @@ impl Snapshot for Feed {
         self.changes.len() as u64
     }
 
-    fn json(&self, namespace: &str, name: &str) -> Option<&[u8]> {
+    fn json(&self, namespace: &str, name: &str) -> Option<Cow<'_, [u8]>> {
         let found = self.objects.get(&(namespace.to_owned(), name.to_owned()))?;
-        Some(found.1.as_bytes())
+        Some(found.1.as_bytes().into())
     }
 
     fn is_terminating(&self, namespace: &str, name: &str, wanted: &str) -> Option<bool> {
