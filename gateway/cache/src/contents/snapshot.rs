@@ -34,15 +34,19 @@ pub(crate) struct Page {
 }
 
 impl Snapshot {
-    /// Whether a short scan shows that the first `limit` matches have `bytes_min`, or are very many.
-    pub(crate) fn is_large(&self, selector: &Selector, limit: usize, bytes_min: u64) -> bool {
+    /// The size of the first `limit` matches, as far as a short scan shows it. The scan ends at
+    /// `bytes_max`, and very many matches count as that.
+    pub(crate) fn size_up_to(&self, selector: &Selector, limit: usize, bytes_max: u64) -> u64 {
         let matches = self.scan().take(INLINE_SCAN_MAX);
         let matches = matches.filter(|it| selector.matches(it)).take(limit);
         let mut bytes = 0;
-        matches.enumerate().any(|(index, object)| {
+        for (index, object) in matches.enumerate() {
             bytes += object.stored.len() as u64;
-            bytes >= bytes_min || index + 1 == INLINE_SCAN_MAX
-        })
+            if bytes >= bytes_max || index + 1 == INLINE_SCAN_MAX {
+                return bytes_max;
+            }
+        }
+        bytes
     }
 
     /// The objects that might match.

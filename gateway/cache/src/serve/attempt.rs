@@ -13,7 +13,7 @@ use tokio::time::{timeout, timeout_at};
 
 use super::Outcome;
 use super::plan::{self, FeedState, Plan, PlanInput, Proof, Resume, Serving};
-use super::wait::Wait;
+use super::wait::{BRIEF_WAIT, Wait};
 use crate::access::{AccessRequest, PendingWatch};
 use crate::barrier::Barrier;
 use crate::cache::Cache;
@@ -187,16 +187,27 @@ impl Attempt<'_> {
     }
 
     /// Serves a lone consistent read if nothing at all has been written, which one probe shows.
-    async fn serve_if_quiet(&self, feed: &Arc<Feed>) -> Option<Served> {
+    /// With [`Wait::Brief`], a quick proof will do too.
+    async fn serve_if_quick(&self, feed: &Arc<Feed>) -> Option<Served> {
         let FeedData { contents, barrier } = feed.data()?;
-        if !feed.is_ready() || !barrier.is_quiet() {
+        let is_brief = self.wait == Wait::Brief;
+        let is_quiet = feed.is_ready() && barrier.is_quiet();
+        if !(is_quiet || is_brief) {
             return None;
         }
         feed.usage.note_read(clock::now());
         let serving = async {
             let selector = self.selector(&contents)?;
             self.authorize(&contents).await.ok()?;
-            barrier.pass_at_once(&contents).await.then_some(())?;
+            let deadline = clock::now() + BRIEF_WAIT;
+            if !(is_quiet && barrier.pass_at_once(&contents).await) {
+                (is_brief && clock::now() < deadline).then_some(())?;
+                let passing = Box::pin(barrier.pass(&contents, Duration::ZERO));
+                timeout_at(deadline.into(), passing)
+                    .await
+                    .ok()?
+                    .then_some(())?;
+            }
             // A version in the future is the apiserver's error to report.
             let is_current = self.read.version == Version::Latest || !self.needs_barrier(&contents);
             is_current.then_some(())?;
@@ -245,8 +256,8 @@ impl Attempt<'_> {
                         .await;
                     may_wait_for_feed = false;
                 }
-                Plan::ServeIfQuiet => {
-                    return Ok(self.serve_if_quiet(feed).await.ok_or(Miss::Small)?);
+                Plan::ServeIfQuick => {
+                    return Ok(self.serve_if_quick(feed).await.ok_or(Miss::Small)?);
                 }
                 Plan::Serve(serving) => {
                     let selector = selector.ok_or(Miss::Parameters)?;

@@ -86,7 +86,7 @@ impl Attempt<'_> {
         }
         // Reviews are also slow when many clients arrive together, so the read counts as part of a
         // burst.
-        if self.is_slow_to_forward(Some(contents), BURST_SIZE) {
+        if self.wait_for_size(Some(contents), BURST_SIZE) == Wait::Allowed {
             return Ok(deciding.await);
         }
         self.cache.access.detach(deciding);

@@ -54,8 +54,9 @@ pub(super) enum Plan {
     Forward(Miss),
     /// Then plan again.
     WaitForFeed,
-    /// Only if one probe shows that nothing at all has been written.
-    ServeIfQuiet,
+    /// Only if one probe shows that nothing at all has been written, or with [`Wait::Brief`] if the
+    /// proof is quick.
+    ServeIfQuick,
     /// If the caller is authorized, and what it waits for arrives in time.
     Serve(Serving),
 }
@@ -75,8 +76,8 @@ pub(super) fn choose(input: PlanInput) -> Plan {
     let may_wait = input.may_wait_for_feed;
     match (input.wait, input.feed) {
         (Wait::Never, _) if input.is_narrow => Plan::Forward(Miss::Narrow),
-        (Wait::Never, Current | Behind) => Plan::ServeIfQuiet,
-        (Wait::Never, _) => Plan::Forward(Miss::Lagging),
+        (Wait::Never | Wait::Brief, Current | Behind) => Plan::ServeIfQuick,
+        (Wait::Never | Wait::Brief, _) => Plan::Forward(Miss::Lagging),
         (_, Reconnecting | Stale) if may_wait => Plan::WaitForFeed,
         (Wait::InBurst, Loading) if may_wait && input.resume.is_some() => Plan::WaitForFeed,
         (_, Behind | Reconnecting) => Plan::Forward(Miss::Lagging),
@@ -108,9 +109,9 @@ fn choose_with_contents(input: PlanInput) -> Plan {
 #[cfg(test)]
 mod tests {
     use super::FeedState::*;
-    use super::Plan::{Forward, Serve, ServeIfQuiet, WaitForFeed};
+    use super::Plan::{Forward, Serve, ServeIfQuick, WaitForFeed};
     use super::Serving::{AfterBackfill, AfterProof, Now};
-    use super::Wait::{Allowed, InBurst, Never};
+    use super::Wait::{Allowed, Brief, InBurst, Never};
     use super::*;
 
     #[test]
@@ -136,8 +137,10 @@ mod tests {
             (any,     Allowed, TooLarge,     false, Forward(Miss::TooLarge)),
             (any,     Allowed, Unavailable,  false, Forward(Miss::Unavailable)),
             (invalid, Allowed, Current,      false, Forward(Miss::Parameters)),
-            (latest,  Never,   Current,      false, ServeIfQuiet),
+            (latest,  Never,   Current,      false, ServeIfQuick),
             (latest,  Never,   Reconnecting, false, Forward(Miss::Lagging)),
+            (latest,  Brief,   Current,      false, ServeIfQuick),
+            (latest,  Brief,   Reconnecting, false, Forward(Miss::Lagging)),
             (latest,  Allowed, Current,      false, Serve(AfterProof)),
             (latest,  Allowed, Stale,        true,  Forward(Miss::Lagging)),
             (latest,  InBurst, Loading,      false, Forward(Miss::Cold)),

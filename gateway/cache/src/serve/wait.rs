@@ -1,9 +1,11 @@
 //! Decides whether a consistent read waits for proof that the cache is current.
 //!
 //! A proof can take a second. The read waits only if an apiserver would take as long to send the
-//! result, or if it is a watch of nodes that join. Any other list waits only while it is queued.
+//! result, or if it is a watch of nodes that join. Any other list waits only briefly, or while
+//! it is queued.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::Response;
 use sluice_core::body::Body;
@@ -17,10 +19,17 @@ use crate::read::{Operation, Version};
 /// The size of page that kubectl and client-go ask for.
 const PAGE_ITEMS: u64 = 500;
 
+/// A busy resource's next event gives the proof within this time. An apiserver needs several times as
+/// long to send a list of [`BRIEF_WAIT_BYTES_MIN`], so a wait in vain costs that little.
+pub(super) const BRIEF_WAIT: Duration = Duration::from_millis(50);
+const BRIEF_WAIT_BYTES_MIN: u64 = 8 << 20;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wait {
     /// The read is forwarded, unless one probe proves the cache current.
     Never,
+    /// As `Never`, but any proof within [`BRIEF_WAIT`] will do.
+    Brief,
     /// The read needs no proof, or requests one at once.
     Allowed,
     /// A watch that lets others gather for the proof, or that waits for the history to resume from.
@@ -94,15 +103,17 @@ impl Attempt<'_> {
         // A read that is not counted may find no readers, but the size limit is divided by them.
         let readers = reads.size(caller, now).max(1);
         let is_in_burst = self.info.is_watch() && readers >= BURST_SIZE;
-        let is_worth_a_proof = if self.is_narrow {
-            is_in_burst
+        let wait = if self.is_narrow {
+            if is_in_burst {
+                Wait::InBurst
+            } else {
+                Wait::Never
+            }
         } else {
-            self.is_slow_to_forward(contents, readers)
-        };
-        let wait = match (is_worth_a_proof, is_in_burst) {
-            (true, true) => Wait::InBurst,
-            (true, false) => Wait::Allowed,
-            (false, _) => Wait::Never,
+            match self.wait_for_size(contents, readers) {
+                Wait::Allowed if is_in_burst => Wait::InBurst,
+                wait => wait,
+            }
         };
         (wait, counted)
     }
@@ -143,11 +154,20 @@ impl Attempt<'_> {
         self.info.is_watch() && is_in_time && self.cache.access.is_allowed_now(&self.access_request)
     }
 
-    /// Whether its result, once for each concurrent reader, reaches `forwardBelow`.
-    pub(super) fn is_slow_to_forward(&self, contents: Option<&Contents>, readers: usize) -> bool {
-        let bytes_min = self.cache.shared.settings.load().forward_below / readers as u64;
-        let is_large = || {
-            let contents = contents.filter(|it| it.sizes().raw_bytes >= bytes_min)?;
+    /// Whether it would wait briefly, for a resource that changes often enough to give a proof.
+    pub(super) fn expects_brief_proof(&self, feed: &Feed) -> bool {
+        let recently = clock::now().checked_sub(BRIEF_WAIT);
+        let has_changed = |(contents, since): (Arc<Contents>, _)| contents.has_changed_since(since);
+        self.wait == Wait::Brief && feed.current().zip(recently).is_some_and(has_changed)
+    }
+
+    /// The wait that its result is worth: the whole proof if it reaches `forwardBelow`, counted once
+    /// for each concurrent reader.
+    pub(super) fn wait_for_size(&self, contents: Option<&Contents>, readers: usize) -> Wait {
+        let large = self.cache.shared.settings.load().forward_below / readers as u64;
+        let result_bytes = || {
+            let smallest = large.min(BRIEF_WAIT_BYTES_MIN);
+            let contents = contents.filter(|it| large > 0 && it.sizes().raw_bytes >= smallest)?;
             // A client that asks for a usual page goes on to read all pages.
             let (start, limit) = match &self.read.operation {
                 Operation::List(it) => (&*it.start, it.limit.filter(|it| *it < PAGE_ITEMS)),
@@ -157,9 +177,14 @@ impl Attempt<'_> {
             let limit = limit.and_then(|it| usize::try_from(it).ok());
             let selector = self.selector(contents)?;
             let snapshot = contents.snapshot(&selector, start, None)?;
-            Some(snapshot.is_large(&selector, limit.unwrap_or(usize::MAX), bytes_min))
+            let bytes = snapshot.size_up_to(&selector, limit.unwrap_or(usize::MAX), large);
+            Some(bytes.min(contents.sizes().raw_bytes))
         };
-        bytes_min == 0 || is_large() == Some(true)
+        match result_bytes().unwrap_or(0) {
+            bytes if bytes >= large => Wait::Allowed,
+            BRIEF_WAIT_BYTES_MIN.. => Wait::Brief,
+            _ => Wait::Never,
+        }
     }
 }
 

@@ -72,6 +72,34 @@ async fn lists_with_free_seats_wait_only_if_they_are_large_together() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_list_of_8_mib_waits_50_ms_for_the_proof() {
+    for (mebibytes, next_event_after, expected, waited) in [
+        (9, 30, "hit", 30),
+        (9, 500, "small", 50),
+        (7, 30, "small", 0),
+    ] {
+        let apiserver = ApiServer::new(1);
+        apiserver.change(|state| state.annotation_bytes = 1 << 20);
+        for number in 0..mebibytes {
+            apiserver.write(&format!("large-{number}"), Some("red"));
+        }
+        let gateway = Gateway::warm(&apiserver).await;
+        sleep(10 * SECOND).await;
+        apiserver.write_other();
+        let began = Instant::now();
+        let listing = async {
+            let result = gateway.result("ann", ALL).await;
+            (result, began.elapsed().as_millis())
+        };
+        let writing = async {
+            sleep(Duration::from_millis(next_event_after)).await;
+            apiserver.write("large-0", Some("red"));
+        };
+        assert_eq!(tokio::join!(listing, writing).0, (expected, waited));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_small_list_gets_its_seats_or_the_proof_whichever_comes_first() {
     // A proof takes the second of a bookmark, and starts as soon as the list is queued.
     for (turn, expected, tenths) in [(0, "small", 0), (3, "small", 3), (50, "hit", 10)] {

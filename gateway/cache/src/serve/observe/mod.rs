@@ -141,7 +141,10 @@ impl Observation {
         let (plan, _) = attempt.plan(feed, &link, false);
         match plan {
             Plan::Serve(_) => Ok(()),
-            Plan::ServeIfQuiet => sampler.is_quiet(feed).then_some(()).ok_or(Miss::Small),
+            Plan::ServeIfQuick => {
+                let is_quick = sampler.is_quiet(feed) || attempt.expects_brief_proof(feed);
+                is_quick.then_some(()).ok_or(Miss::Small)
+            }
             Plan::WaitForFeed => Err(Miss::Lagging),
             Plan::Forward(miss) => Err(miss),
         }
