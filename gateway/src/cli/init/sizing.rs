@@ -21,6 +21,10 @@ const MEASURED: [&str; 7] = [
 /// 1.6. The rest is for the larger copy that JSON clients need, other resources, or growth.
 const LIMIT_PER_BYTE: u64 = 4;
 
+/// Pods of one workload are stored as differences, which usually takes a quarter. This also allows
+/// for a cluster whose workloads are small. No other resource is assumed to shrink.
+const POD_DIVISOR: u64 = 2;
+
 /// The policy's default. A new cluster is nearly empty, and unused memory costs nothing.
 const LIMIT_MIN: u64 = 1 << 30;
 
@@ -36,6 +40,8 @@ const LARGE_NODES_MIN: u64 = 500;
 pub(super) struct ClusterSize {
     /// Of the measured resources, in protobuf.
     bytes: u64,
+    /// The pods' part of that.
+    pod_bytes: u64,
     nodes: u64,
     unreadable: Vec<&'static str>,
 }
@@ -57,8 +63,10 @@ impl ClusterSize {
             names.push("nodes");
         }
         let bytes = sizes.iter().map(|(_, bytes)| *bytes);
+        let pods = sizes.iter().find(|(name, _)| name == "pods");
         ClusterSize {
             bytes: bytes.fold(0, u64::saturating_add),
+            pod_bytes: pods.map_or(0, |(_, bytes)| *bytes),
             nodes: nodes.unwrap_or(0),
             unreadable: names,
         }
@@ -70,7 +78,8 @@ impl ClusterSize {
     }
 
     fn cache_bytes(&self) -> u64 {
-        let wanted = self.bytes.saturating_mul(LIMIT_PER_BYTE);
+        let stored = self.bytes - self.pod_bytes + self.pod_bytes / POD_DIVISOR;
+        let wanted = stored.saturating_mul(LIMIT_PER_BYTE);
         wanted
             .clamp(LIMIT_MIN, LIMIT_MAX)
             .next_multiple_of(LIMIT_STEP)
@@ -115,16 +124,19 @@ mod tests {
 
     #[test]
     fn the_limit_and_the_replica_grow_with_the_cluster() {
-        for (bytes, nodes, cache, replica) in [
-            (0, 0, "1Gi", "2560Mi"),
-            (150_000_000, 500, "1Gi", "2560Mi"),
-            (300_000_000, 1000, "1536Mi", "3840Mi"),
-            (1_500_000_000, 5000, "6Gi", "14848Mi"),
-            (0, 5000, "1Gi", "7Gi"),
-            (u64::MAX, 2000, "1024Gi", "1575424Mi"),
+        for (bytes, pod_bytes, nodes, cache, replica) in [
+            (0, 0, 0, "1Gi", "2560Mi"),
+            (150_000_000, 150_000_000, 500, "1Gi", "2560Mi"),
+            (300_000_000, 0, 1000, "1536Mi", "3840Mi"),
+            (1_500_000_000, 0, 5000, "6Gi", "14848Mi"),
+            (1_500_000_000, 1_000_000_000, 5000, "4Gi", "11776Mi"),
+            (1_500_000_000, 1_500_000_000, 5000, "3Gi", "10Gi"),
+            (0, 0, 5000, "1Gi", "7Gi"),
+            (u64::MAX, 1, 2000, "1024Gi", "1575424Mi"),
         ] {
             let size = ClusterSize {
                 bytes,
+                pod_bytes,
                 nodes,
                 unreadable: vec!["secrets"],
             };
