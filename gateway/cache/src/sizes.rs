@@ -1,5 +1,7 @@
 //! Estimates what the resources of a policy would take, without a running cache.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use sluice_kube::{Client, Error, Limits, Pages, Transport, is_built_in_group};
 
 use crate::codec::{Codec, Encoding};
 use crate::contents::Store;
-use crate::feed::{FeedKey, SourceError};
+use crate::feed::{FeedKey, Reason, SourceError};
 use crate::{FeedName, FeedStatus, Settings};
 
 /// So much of each resource is read. The rest is taken to be alike.
@@ -35,11 +37,14 @@ pub async fn estimate_sizes(
     transport: &dyn Transport,
     settings: &Settings,
 ) -> Result<Vec<(String, u64)>, Error> {
-    let feeds = estimate_feeds(transport, settings, &[]).await?.into_iter();
+    let feeds = estimate_feeds(transport, settings, &[], &[])
+        .await?
+        .into_iter();
     Ok(feeds.map(|it| (it.resource, it.object_bytes)).collect())
 }
 
 /// The names and sizes of the feeds `in_use`, and of the policy's other resources, largest first.
+/// Those that are `running` and loaded count with their own size, and the others as if whole.
 ///
 /// # Errors
 /// The API groups cannot be read.
@@ -47,6 +52,7 @@ pub async fn estimate_feeds(
     transport: &dyn Transport,
     settings: &Settings,
     in_use: &[FeedName],
+    running: &[FeedStatus],
 ) -> Result<Vec<FeedStatus>, Error> {
     let client = Client::new(transport, PAGE);
     let wanted = &settings.resources;
@@ -58,19 +64,27 @@ pub async fn estimate_feeds(
         .filter_map(|group| Some((group.name, group.preferred_version?.version)));
     let groups: Vec<_> = groups.chain([(String::new(), "v1".to_owned())]).collect();
     let mut keys: Vec<_> = in_use.iter().filter_map(FeedName::key).collect();
-    keys.retain(|key| settings.covers(&key.group, &key.resource));
+    let mut sizes = loaded_feeds(settings, running);
+    keys.retain(|key| {
+        let is_same = |feed: &FeedStatus| {
+            feed.resource == key.name()
+                && feed.version == key.version
+                && feed.encoding == key.encoding.name()
+        };
+        settings.covers(&key.group, &key.resource) && !sizes.iter().any(is_same)
+    });
     for (group, version) in &groups {
         for found in client.resources(group, version).await.unwrap_or_default() {
             let key = FeedKey::usual(group, version, &found.name);
             if FeedKey::is_supported(group, &found.name)
                 && settings.names(group, &found.name)
                 && !keys.iter().any(|used| used.name() == key.name())
+                && !sizes.iter().any(|loaded| loaded.resource == key.name())
             {
                 keys.push(key);
             }
         }
     }
-    let mut sizes = Vec::new();
     for mut key in keys {
         let mut size = sample(client, &key).await;
         if matches!(size, Err(SourceError::NotFound)) {
@@ -79,11 +93,30 @@ pub async fn estimate_feeds(
         }
         sizes.extend(size.ok());
     }
-    sizes.sort_by_key(|feed| std::cmp::Reverse(feed.object_bytes));
+    sizes.sort_by_key(|feed| Reverse(feed.object_bytes));
     Ok(sizes)
 }
 
-/// Stores the first objects as a feed would, to include their overhead and their index.
+/// The clients' loaded feeds that the settings allow. Where several replicas have one, the largest.
+fn loaded_feeds(settings: &Settings, running: &[FeedStatus]) -> Vec<FeedStatus> {
+    let is_counted = |feed: &&FeedStatus| {
+        let (resource, group) = feed
+            .resource
+            .split_once('.')
+            .unwrap_or((&feed.resource, ""));
+        feed.is_ready() && feed.reason != Reason::Guards.name() && settings.covers(group, resource)
+    };
+    let mut feeds: Vec<_> = running.iter().filter(is_counted).cloned().collect();
+    feeds.sort_by_key(|feed| Reverse(feed.held_bytes));
+    let mut seen = BTreeSet::new();
+    feeds.retain(|feed| {
+        seen.insert([&feed.resource, &feed.version, &feed.encoding].map(String::clone))
+    });
+    feeds
+}
+
+/// Stores the first objects as a feed would, to include their overhead and their index. They stay
+/// whole, because a few namespaces do not show how alike the objects of the others are.
 async fn sample(client: Client<'_>, key: &FeedKey) -> Result<FeedStatus, SourceError> {
     let mut pages = Pages::new(key.collection(""));
     let mut limit = PAGE_ITEMS;

@@ -138,7 +138,8 @@ fn check(args: &CheckArgs) -> Result<String, CheckError> {
 fn ask_clusters(args: &CheckArgs, loaded: &Loaded) -> Result<(String, usize), CheckError> {
     let Loaded { process, rules } = loaded;
     if args.live {
-        let report = block_on(control::live::check(process, rules))?;
+        let feeds = block_on(replicas::feeds(&checklist::admin_kubeconfig(process)))?;
+        let report = block_on(control::live::check(process, rules, &feeds))?;
         let checklist = block_on(checklist::section(loaded, &report))?;
         Ok((format!("{report}{checklist}"), report.errors()))
     } else if args.rights {

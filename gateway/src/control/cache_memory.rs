@@ -29,6 +29,15 @@ const TABLES_BYTES: u64 = 512 << 20;
 /// quarters of the limit.
 const NODES_PER_RESERVE: u64 = 500;
 
+/// The sum of `memoryLimit` over the cache policies that are not off.
+pub(crate) fn total_of_limits(rules: &RuleSet) -> u64 {
+    let specs = rules.caches.iter().map(|policy| &policy.spec);
+    specs
+        .filter(|spec| spec.mode != Mode::Off)
+        .map(|spec| spec.memory_limit.bytes())
+        .fold(0, u64::saturating_add)
+}
+
 /// The memory limit that a replica needs. Shedding starts at three quarters of it, and the
 /// allocator can add an eighth to a full cache.
 pub(crate) fn replica_bytes(cache_bytes: u64, nodes: u64) -> u64 {
@@ -76,15 +85,6 @@ impl CacheBudget {
         let budget = self.gateway_limit(cgroup_limit).map(budget_within);
         budget.map_or(limit, |budget| share_of_budget(limit, self.total, budget))
     }
-}
-
-/// The sum of `memoryLimit` over the cache policies that are not off.
-fn total_of_limits(rules: &RuleSet) -> u64 {
-    let specs = rules.caches.iter().map(|policy| &policy.spec);
-    specs
-        .filter(|spec| spec.mode != Mode::Off)
-        .map(|spec| spec.memory_limit.bytes())
-        .fold(0, u64::saturating_add)
 }
 
 /// The part of `budget` for a cache with `limit`, among caches whose limits add up to `total`. It is

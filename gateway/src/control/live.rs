@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use sluice_cache::FeedStatus;
 use sluice_config::{GatewayConfig, RuleSet, Sourced, UpstreamCluster};
 use sluice_core::net::Networks;
 use sluice_core::runtime::clock;
@@ -209,14 +210,19 @@ impl Checks {
     }
 }
 
-/// Checks every cluster once. The configuration must have passed [`super::unusable`].
-pub(crate) async fn check(config: &Sourced<GatewayConfig>, rules: &RuleSet) -> Report {
+/// Checks every cluster once. The configuration must have passed [`super::unusable`]. `feeds` are
+/// those of the running replicas, as far as they are known.
+pub(crate) async fn check(
+    config: &Sourced<GatewayConfig>,
+    rules: &RuleSet,
+    feeds: &[FeedStatus],
+) -> Report {
     let of_files = certificates::check_all(&of_listeners(config), clock::wall());
     let mut report = Report::of(of_files);
     report.findings.extend(distrust(config, rules));
     let checks = rules.clusters.iter().map(|configured| async move {
         let needs = needs(config, rules, configured);
-        Box::pin(live::check(&needs)).await.ok()
+        Box::pin(live::check(&needs, feeds)).await.ok()
     });
     for part in join_all(checks).await.into_iter().flatten() {
         report.merge(part);

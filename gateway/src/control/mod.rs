@@ -64,7 +64,7 @@ pub use self::authenticator::AuthenticatorError;
 pub use self::expiry::expired;
 pub use self::issuer::DiscoveryError;
 pub use self::state::{ConfigError, ConfigState, ConfigView};
-pub(crate) use cache_memory::{replica_bytes, warning as memory_warning};
+pub(crate) use cache_memory::{replica_bytes, total_of_limits, warning as memory_warning};
 pub(crate) use expiry::expired_leaves;
 pub(crate) use guards::{check_guards, compile_guards, unguarded_api};
 pub(crate) use loops::looping;

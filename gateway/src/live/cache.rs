@@ -2,7 +2,7 @@
 //! limit.
 
 use indicatif::BinaryBytes;
-use sluice_cache::{Settings, estimate_feeds};
+use sluice_cache::{FeedStatus, Settings, estimate_feeds};
 use sluice_kube::{Path, Request};
 
 use super::{Finding, Needs, Report, saved_feeds};
@@ -84,8 +84,19 @@ pub(super) async fn check_support(
     }
 }
 
-pub(super) async fn check(api: &Api, needs: &Needs, subject: &str, report: &mut Report) {
-    // Only a replica's own host knows its automatic feeds, and its clients' encodings.
+/// `running` are the feeds of all replicas and clusters.
+pub(super) async fn check(
+    api: &Api,
+    needs: &Needs,
+    running: &[FeedStatus],
+    subject: &str,
+    report: &mut Report,
+) {
+    let running = running
+        .iter()
+        .filter(|feed| feed.cluster == needs.spec.name);
+    let running: Vec<_> = running.cloned().collect();
+    // A replica's own host knows its automatic feeds and its clients' encodings while it is down too.
     let read = |dir: &std::path::Path| saved_feeds::read(&dir.join(saved_feeds::FILE)).ok();
     let mut saved = needs
         .state_dir
@@ -94,11 +105,11 @@ pub(super) async fn check(api: &Api, needs: &Needs, subject: &str, report: &mut 
         .unwrap_or_default();
     let in_use = saved.remove(&needs.spec.name).unwrap_or_default();
     let settings = &needs.cache;
-    if settings.resources.is_empty() && in_use.is_empty() {
+    if settings.resources.is_empty() && in_use.is_empty() && running.is_empty() {
         return;
     }
     // A missing permission is a finding of its own.
-    let feeds = estimate_feeds(api.transport(), settings, &in_use).await;
+    let feeds = estimate_feeds(api.transport(), settings, &in_use, &running).await;
     let feeds = feeds.unwrap_or_default();
     let Some(first) = feeds.first() else {
         return;

@@ -237,7 +237,10 @@ pub(crate) async fn until_discovered(cluster: &Cluster, spec: &ClusterSpec) {
 }
 
 /// Checks everything once, at every endpoint that responds.
-pub(crate) async fn check(needs: &Needs) -> Result<Report, UpstreamError> {
+pub(crate) async fn check(
+    needs: &Needs,
+    feeds: &[sluice_cache::FeedStatus],
+) -> Result<Report, UpstreamError> {
     let sessions = Sessions::open(needs).await?;
     let cluster = &sessions.cluster;
     let subject = subject(needs);
@@ -268,7 +271,7 @@ pub(crate) async fn check(needs: &Needs) -> Result<Report, UpstreamError> {
         Box::pin(served_names::check(api, entry, needs, &mut report)).await;
         Box::pin(pods::check(&all, entry, &needs.spec, &mut report)).await;
     }
-    Box::pin(cache::check(api, needs, &subject, &mut report)).await;
+    Box::pin(cache::check(api, needs, feeds, &subject, &mut report)).await;
     let advice = Box::pin(checklist::check(&all, api, needs)).await;
     report.checklist.extend(advice);
     report.nodes = count_nodes(api.client()).await.unwrap_or(0);

@@ -18,7 +18,7 @@ pub(crate) enum Reason {
 }
 
 impl Reason {
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Reason::Draining => "draining",
             Reason::Restart => "restart",

@@ -1,8 +1,8 @@
 //! The last section of `check --live`: what can wait during a trial, and not in production.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use sluice_config::{GatewayConfig, Loaded};
+use sluice_config::{GatewayConfig, Loaded, Sourced};
 use sluice_core::runtime::clock;
 use sluice_core::shell::quote;
 use sluice_core::text::timestamp;
@@ -15,11 +15,16 @@ use crate::snapshot::Certificate;
 
 const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
 
+/// Where `init` puts the operator's credential. It need not exist.
+pub(super) fn admin_kubeconfig(config: &Sourced<GatewayConfig>) -> PathBuf {
+    config.file().with_file_name(ADMIN_KUBECONFIG)
+}
+
 /// `clusters` is the result of the other live checks.
 pub(super) async fn section(loaded: &Loaded, clusters: &Report) -> String {
     let mut report = Report::of(clusters.checklist.clone());
     report.passed.extend(expiry(&loaded.process));
-    let kubeconfig = loaded.process.file().with_file_name(ADMIN_KUBECONFIG);
+    let kubeconfig = admin_kubeconfig(&loaded.process);
     if !kubeconfig.exists() {
         return format!(
             "\nBefore production:\n{report}note: the replicas are checked only in a site that has {ADMIN_KUBECONFIG}\n"

@@ -3,14 +3,15 @@
 use std::path::Path;
 
 use futures_util::future::join_all;
-use sluice_config::{Loaded, Mode};
+use sluice_cache::FeedStatus;
+use sluice_config::Loaded;
 use sluice_core::runtime::clock;
 use sluice_core::text::timestamp;
 use sluice_ctl::fleet::Replica;
 use sluice_ctl::{AdminClientError, ConnectionArgs};
 use sluice_kube::Sample;
 
-use crate::control::replica_bytes;
+use crate::control::{replica_bytes, total_of_limits};
 use crate::live::certificates::NOTICE_SECONDS;
 use crate::live::{Finding, Report};
 
@@ -40,11 +41,8 @@ pub(super) async fn check(kubeconfig: &Path, loaded: &Loaded, nodes: u64) -> Rep
             "run `sluice init --renew --replica HOST,HOST`, and then `sluice push --install`",
         )]);
     }
-    let caches = loaded.rules.caches.iter().map(|policy| &policy.spec);
-    let caches = caches.filter(|spec| spec.mode != Mode::Off);
-    let cache_bytes = caches.map(|spec| spec.memory_limit.bytes());
     let advised = Advised {
-        memory_bytes: replica_bytes(cache_bytes.fold(0, u64::saturating_add), nodes),
+        memory_bytes: replica_bytes(total_of_limits(&loaded.rules), nodes),
         open_files: OPEN_FILES_MIN.max(nodes.saturating_mul(OPEN_FILES_PER_NODE)),
     };
     let mut report = Report::default();
@@ -63,6 +61,23 @@ pub(super) async fn check(kubeconfig: &Path, loaded: &Loaded, nodes: u64) -> Rep
         report.findings.extend(findings);
     }
     report
+}
+
+/// The feeds of the replicas that respond. For the others, the check falls back on an estimate.
+pub(super) async fn feeds(kubeconfig: &Path) -> Vec<FeedStatus> {
+    let open = || ConnectionArgs::of_kubeconfig(kubeconfig).open_all();
+    let Some(Ok(fleet)) = kubeconfig.exists().then(open) else {
+        return Vec::new();
+    };
+    let replicas = fleet.replicas().await;
+    let feeds = join_all(replicas.iter().map(|replica| read_feeds(replica))).await;
+    feeds.into_iter().flatten().flatten().collect()
+}
+
+async fn read_feeds(replica: &Replica) -> Option<Vec<FeedStatus>> {
+    let response = replica.client().ok()?.get("/admin/v1/cache").await.ok()?;
+    let status: sluice_admin_api::cache::Status = serde_json::from_value(response).ok()?;
+    Some(status.items)
 }
 
 async fn read_metrics(replica: &Replica) -> Result<String, AdminClientError> {

@@ -1,12 +1,12 @@
 //! The memory limit for a unit that has none.
 
-use sluice_config::{Mode, UpstreamCluster};
+use sluice_config::UpstreamCluster;
 use sluice_proxy::upstream::Cluster;
 
 use crate::cli::audit_files::warn;
 use crate::cli::push::local::LocalSite;
 use crate::control::live::upstream_of;
-use crate::control::replica_bytes;
+use crate::control::{replica_bytes, total_of_limits};
 use crate::direct_api::{Api, count_nodes};
 use crate::live::until_probed;
 
@@ -30,10 +30,7 @@ pub(super) async fn advised(site: &LocalSite) -> Option<String> {
         }
         nodes += counted.unwrap_or(1);
     }
-    let caches = site.rules.caches.iter().map(|policy| &policy.spec);
-    let caches = caches.filter(|spec| spec.mode != Mode::Off);
-    let cache_bytes = caches.map(|spec| spec.memory_limit.bytes());
-    let mut bytes = replica_bytes(cache_bytes.fold(0, u64::saturating_add), nodes);
+    let mut bytes = replica_bytes(total_of_limits(&site.rules), nodes);
     // Below the gateway's own limit, the kernel would kill it before it sheds any load.
     bytes = bytes.max(
         config
