@@ -45,7 +45,9 @@ pub fn time(field: &str, text: &str) -> Result<Option<Timestamp>, Refusal> {
 
 /// As [`time`], for a caller that knows further forms.
 pub fn time_or_age(text: &str, now: Timestamp) -> Option<Timestamp> {
-    let ago = || now.checked_sub(duration("age", text).ok()?).ok();
+    // The parser of durations also takes `14:03:20`, by which people mean a time of day.
+    let age = duration("age", text).ok().filter(|_| !text.contains(':'));
+    let ago = || now.checked_sub(age?).ok();
     text.parse().ok().or_else(ago)
 }
 

@@ -19,7 +19,7 @@ use self::period::Period;
 use self::rows::Rows;
 use self::summary::Summary;
 use super::admin_client::with_query;
-use super::fleet::TapError;
+use super::fleet::{TapError, TapLines};
 use super::output::{OutputFormat, note};
 use super::{ConnectionArgs, clusters};
 
@@ -131,7 +131,7 @@ pub async fn run(args: TapArgs) -> Result<(), Box<dyn Error>> {
         Box::pin(admin.tap(&path)),
         Box::pin(clusters::of_gateway(&admin))
     );
-    let mut lines = lines?;
+    let lines = lines?;
     // The tap works without this list, and then names the cluster of every request.
     let known = known.unwrap_or_default();
     for name in &args.cluster {
@@ -141,7 +141,7 @@ pub async fn run(args: TapArgs) -> Result<(), Box<dyn Error>> {
         Some(period) => note(format!("searching the audit log {period}")),
         None => note("waiting for requests; Ctrl-C stops"),
     }
-    let mut rows = Rows {
+    let rows = Rows {
         format: args.output,
         only_cluster: known.first().filter(|_| known.len() == 1).cloned(),
         shows_date: period.is_some(),
@@ -149,6 +149,10 @@ pub async fn run(args: TapArgs) -> Result<(), Box<dyn Error>> {
         shows_buckets: !args.rule.is_empty(),
         has_header: false,
     };
+    print(&args, lines, rows).await
+}
+
+async fn print(args: &TapArgs, mut lines: TapLines, mut rows: Rows) -> Result<(), Box<dyn Error>> {
     let mut summary = Summary::new(!args.bucket.is_empty());
     while args
         .count
@@ -184,7 +188,7 @@ pub async fn run(args: TapArgs) -> Result<(), Box<dyn Error>> {
             TapLine::Coverage { coverage } => summary.add_coverage(replica, *coverage),
         }
     }
-    if period.is_some() {
+    if matches!(lines, TapLines::Search(_)) {
         summary.stop_early();
     }
     Ok(())

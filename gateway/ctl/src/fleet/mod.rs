@@ -29,7 +29,7 @@ use replica::ReplicaOutcome;
 pub(crate) use change::{ensure_complete, print_change};
 pub use replica::Replica;
 pub(super) use service::{Service, ServiceName};
-pub(crate) use tap::TapError;
+pub(crate) use tap::{TapError, TapLines};
 
 /// Each costs a connection per request, and with a Service a kubectl process.
 pub const REPLICAS_MAX: usize = 64;
