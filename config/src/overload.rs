@@ -45,20 +45,29 @@ pub struct OverloadSpec {
     pub client_breakers: Option<ClientBreakers>,
     /// Follows the size of etcd's database, and keeps one client from filling it.
     pub etcd: Option<EtcdSpace>,
-    /// Keeps writes from filling an apiserver's memory.
+    /// Names the clients whose writes could fill an apiserver's memory, or holds them back.
     #[serde(default)]
     pub apiserver_memory: MemoryProtection,
 }
 
 /// The protection of the apiservers' memory.
-#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct MemoryProtection {
     /// The memory limit of each apiserver. Without it, that is taken from its mirror pod.
     pub limit: Option<Located<ByteSize>>,
-    /// Whether writers are held back. It only observes if the policy does.
-    #[serde(default)]
+    /// Writers are held back only with `enforce`, and only if the policy enforces too.
+    #[serde(default = "default_memory_mode")]
     pub mode: Mode,
+}
+
+impl Default for MemoryProtection {
+    fn default() -> Self {
+        MemoryProtection {
+            limit: None,
+            mode: default_memory_mode(),
+        }
+    }
 }
 
 /// The protection of etcd's space.
@@ -97,6 +106,11 @@ impl OverloadSpec {
 
 fn default_max_wait() -> Located<TimeSpan> {
     Located::without_position(OverloadSpec::DEFAULT_MAX_WAIT)
+}
+
+/// The cost of a write is an estimate, and no default may hold a client back on that.
+fn default_memory_mode() -> Mode {
+    Mode::Observe
 }
 
 fn default_factor() -> Count {

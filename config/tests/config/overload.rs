@@ -24,6 +24,21 @@ fn a_policy_needs_only_a_cluster() {
 }
 
 #[test]
+fn writers_are_held_for_memory_only_on_request() {
+    use sluice_config::Mode;
+
+    for (keys, expected) in [
+        ("", Mode::Observe),
+        (", apiserverMemory: {limit: 8Gi}", Mode::Observe),
+        (", apiserverMemory: {mode: enforce}", Mode::Enforce),
+    ] {
+        let rules = load("OverloadPolicy", &[&format!("cluster: prod{keys}")]).unwrap();
+        let spec = &rules.overloads.first().unwrap().spec;
+        assert_eq!(spec.apiserver_memory.mode, expected, "{keys}");
+    }
+}
+
+#[test]
 fn a_wrong_policy_is_explained() {
     for (specs, expected) in [
         (

@@ -88,7 +88,7 @@ def wait_for_reading(plane: Plane, gateway: str) -> None:
 def time_batch(bench: Bench, crowd: Crowd, limit_mib: int, is_protected: bool, prepare: Callable[[int], None] | None = None) -> Batch:
     """`prepare` gets the gateway's port, and runs before the batch."""
     plane = bench.plane
-    with bench.new_gateway(overload_key="" if is_protected else "apiserverMemory: { mode: off }") as port:
+    with bench.new_gateway(overload_key="apiserverMemory: { mode: enforce }" if is_protected else "apiserverMemory: { mode: off }") as port:
         if is_protected:
             wait_for_reading(plane, "gateway")
         if prepare:

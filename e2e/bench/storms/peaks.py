@@ -18,6 +18,7 @@ from healthy import Bench
 from healthy_cases import CORE, NAMESPACE
 from memory import STATUS_STEPS, restart, run_sampled, wait_for_reading
 from mirror_pod import publish_memory_limit
+from servers import set_memory_mode
 
 GATEWAY_COUNTS = (1, 3)
 RATIO_MAX = 1.3
@@ -81,6 +82,7 @@ def measure(sluice: str, case: str, gateways: int, percent: int, direct: Row | N
         crowd = CASES[case](bench)
         if direct:
             publish_memory_limit(plane, bench.api, direct.limit_mib)
+            set_memory_mode(plane, "enforce")
         ports = {name: plane.start_site_copy(name, is_single=gateways == 1) for name in (f"gateway-{number}" for number in range(gateways))}
         for name, port in ports.items():
             plane.wait_ready(name, port)

@@ -18,7 +18,7 @@ from crowds import Load
 from fallbacks import FALLBACK_STORMS, FallbackServers, enter_namespace
 from fixtures import fixture
 from harness.plane import Plane, PlaneError
-from loads import DEFAULT_STORMS, STORMS, bystanders
+from loads import DEFAULT_STORMS, STORING_STORMS, STORMS, bystanders
 from servers import SETUPS, Servers
 from verdicts import Run, print_table, verdict
 
@@ -31,7 +31,7 @@ INVALID_REQUEST_CODES = {"400", "401", "403", "404", "405", "415", "422"}
 def measure(servers: Servers, name: str, setup: str, number: int, seconds: int, restart_after: float) -> Run:
     plane = servers.plane
     began = time.monotonic()
-    ports = servers.prepare(setup)
+    ports = servers.prepare(setup, "enforce" if name in STORING_STORMS else None)
     bystander_crowds = bystanders(servers.tokens)
     storm_crowds = STORMS[name](servers.tokens)
     peak_mib = dict.fromkeys(servers.names(), 0)

@@ -23,6 +23,16 @@ RESTART_SECONDS = 10
 OBJECT_COUNT = re.compile(r'^apiserver_resource_objects\{group="(.*?)",resource="(.*?)"\} (\S+)$', re.MULTILINE)
 PUT_BYTES = re.compile(r"^etcd_debugging_mvcc_total_put_size_in_bytes (\S+)$", re.MULTILINE)
 EXPECTED_COUNTS = {"/pods": PODS, f"{GROUP}/endpoints": ENDPOINTS}
+MODE_KEY = "  apiserverMemory: {mode:"
+
+
+def set_memory_mode(plane: Plane, mode: str | None) -> None:
+    """Sets `apiserverMemory.mode` for the next copies of the site. `None` restores the default."""
+    policy = plane.dir / "site/rules/overload.yaml"
+    lines = [line for line in policy.read_text().splitlines() if not line.startswith(MODE_KEY)]
+    if mode:
+        lines.append(f"{MODE_KEY} {mode}}}")
+    policy.write_text("\n".join(lines) + "\n")
 
 
 class Servers:
@@ -42,13 +52,14 @@ class Servers:
         self.tokens = Tokens(plane, self.api)
         self.is_unused = True
         self.killed_at = 0.0
+        self.memory_mode: str | None = None
         # Those of the running gateways, by name.
         self.ports: dict[str, int] = {}
 
     def names(self) -> list[str]:
         return ["etcd", "apiserver", *self.ports]
 
-    def prepare(self, setup: str) -> list[int]:
+    def prepare(self, setup: str, memory_mode: str | None = None) -> list[int]:
         """Gives a storm the filled cluster and new gateways. Returns the ports for its clients."""
         if not self.is_unused:
             self.reset()
@@ -58,6 +69,7 @@ class Servers:
         else:
             publish_memory_limit(self.plane, self.api, self.limit_mib)
         if SETUPS[setup]:
+            self.memory_mode = memory_mode
             self.start_gateways(SETUPS[setup])
         return list(self.ports.values()) or [self.api]
 
@@ -104,6 +116,7 @@ class Servers:
         if not (plane.dir / "site").exists():
             self.write_site()
             plane.tune_site()
+        set_memory_mode(plane, self.memory_mode)
         self.apply("site/rbac.yaml", "site/admission.yaml")
         for number in range(1, count + 1):
             self.ports[f"gateway-{number}"] = self.start_gateway(f"gateway-{number}", is_single=count == 1)

@@ -28,7 +28,8 @@ fn features(snapshot: &RoutingSnapshot, route: &Route) -> Vec<String> {
             if status.etcd.is_some_and(|etcd| observes(&etcd.mode)) {
                 found.push("protection of etcd's space".to_owned());
             }
-            if observes(&status.memory.mode) {
+            // It observes by default, but sees nothing without a limit.
+            if observes(&status.memory.mode) && !status.memory.apiservers.is_empty() {
                 found.push("protection of the apiservers' memory".to_owned());
             }
         }

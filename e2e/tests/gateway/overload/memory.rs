@@ -15,7 +15,7 @@ metadata: { name: default }
 spec:
   cluster: main
   maxWait: 200ms
-  apiserverMemory: { limit: 128Mi }
+  apiserverMemory: { limit: 128Mi, mode: enforce }
 ";
 
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";

@@ -1,5 +1,6 @@
 //! The lines about the apiservers' memory, and about limits that are unknown.
 
+use sluice_core::mode::Mode;
 use sluice_core::text::printable;
 use sluice_policy::overload::{ApiserverMemory, Status};
 
@@ -8,9 +9,10 @@ use crate::overload::{held_for_memory, memory_use};
 
 const FIND_WRITER: &str =
     "find what they write with `sluice top`, and stop it, or give the apiservers more memory";
+const ENFORCE: &str = "; an OverloadPolicy with `apiserverMemory: {mode: enforce}` slows them down";
 
-/// Only a hold needs attention. A healthy apiserver can stay close to its limit, and the
-/// protection is on by default, so a site that cannot use it has done nothing wrong.
+/// Only a writer without room needs attention. A healthy apiserver can stay close to its limit, and
+/// the memory is read by default, so a site that cannot read it has done nothing wrong.
 pub(super) fn lines(status: &Status) -> Vec<Line> {
     let notes = status.notes.iter().map(|note| {
         let text = format!("{}: {note}", status.cluster);
@@ -33,7 +35,11 @@ fn memory_line(status: &Status) -> Option<Line> {
     let uses = Vec::from_iter(uses).join(", ");
     let text = printable(&format!("memory of {}: {uses}", status.cluster));
     if let Some(held) = held_for_memory(memory) {
-        return Some(Line::problem(format!("{text}; {held}"), FIND_WRITER));
+        let mut fix = FIND_WRITER.to_owned();
+        if memory.mode == Mode::Observe.as_str() {
+            fix += ENFORCE;
+        }
+        return Some(Line::problem(format!("{text}; {held}"), fix));
     }
     let line = Line::new(false, text);
     let unread = apiservers
@@ -102,6 +108,8 @@ mod tests {
             });
             let lines = lines_of(memory, &[]);
             assert!(lines[0].needs_attention);
+            let fix = lines[0].fix.as_ref().unwrap();
+            assert_eq!(fix.contains("mode: enforce"), mode == "observe");
             assert_eq!(
                 lines[0].text,
                 format!("memory of prod: 70 B of 100 B at a; {action} a?b and 99 more")

@@ -54,7 +54,7 @@ impl Overload {
         let limits = self.control_plane.lock();
         let mut notes = limits.notes.clone();
         notes.extend(self.memory.lock().beyond_limit().map(|url| format!(
-            "the memory limit of {url} is unknown, because it uses more than its mirror pod and its node allow; to protect it, set apiserverMemory.limit in the OverloadPolicy"
+            "the memory limit of {url} is unknown, because it uses more than its mirror pod and its node allow; to follow it, set apiserverMemory.limit in the OverloadPolicy"
         )));
         let space = self.space.lock();
         if !space.has_quota() && limits.etcd_quota.is_some_and(|it| space.exceeds(it)) {

@@ -334,10 +334,11 @@ fn etcd(args: &InitArgs) -> String {
         None => "# etcd: {quota: 2GiB}".to_owned(),
     };
     format!(
-        "  # Clients that would fill etcd or an apiserver's memory are held back. The limits come from the\n  \
-         # control plane's static pods. Without those, set them here; `sluice status` says if you must.\n  \
+        "  # Clients that would fill etcd are held back. Those that could fill an apiserver's memory are\n  \
+         # only named, unless you enforce that too. The limits come from the control plane's static\n  \
+         # pods. Without those, set them here; `sluice status` says if you must.\n  \
          {setting}\n  \
-         # apiserverMemory: {{limit: 8Gi}}\n"
+         # apiserverMemory: {{limit: 8Gi, mode: enforce}}\n"
     )
 }
 

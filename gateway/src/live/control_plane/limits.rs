@@ -175,7 +175,7 @@ fn add_memory_limits(limits: &mut ControlPlaneLimits, known: &Known, urls: &[Arc
     for (reason, urls) in unknown {
         let urls = urls.join(", ");
         limits.notes.push(format!(
-            "the memory limit of {urls} is unknown, because {reason}; to protect it, {SET_LIMIT}"
+            "the memory limit of {urls} is unknown, because {reason}; to follow it, {SET_LIMIT}"
         ));
     }
 }

@@ -166,7 +166,7 @@ impl MemoryCharge {
                 client = self.user.name.as_str(),
                 resource = &*self.write.resource,
                 mode,
-                "holding back writes for an apiserver's memory"
+                "writes could fill an apiserver's memory"
             );
         }
     }

@@ -42,7 +42,7 @@ impl Default for MemorySettings {
     fn default() -> Self {
         MemorySettings {
             limit: None,
-            mode: Mode::Enforce,
+            mode: Mode::Observe,
         }
     }
 }

@@ -54,6 +54,7 @@ fn read(overload: &Overload, endpoint: &str, used: u64) {
 fn policy(mode: Mode, limits: ControlPlaneLimits) -> Arc<Overload> {
     let mut settings = Settings::new("default", MAX_WAIT);
     settings.mode = mode;
+    settings.memory.mode = Mode::Enforce;
     let overload = Overload::new("prod", settings, Arc::default(), clock::now());
     overload.set_control_plane(limits);
     Arc::new(overload)
