@@ -282,7 +282,7 @@ const OVERLOAD: Rows = rows(
 /// The rule of a route below `/admin/v1/`.
 fn rule(route: &str) -> Option<Rule> {
     Some(match route {
-        "bin" => Object(&[("items", Custom(deletions))]),
+        "bin" => Object(&[("enabled", Any), ("items", Custom(deletions))]),
         "breakers" => Object(&[("items", Rule::Rows(&BREAKERS))]),
         "cache" => Object(&[
             ("items", Rule::Rows(&FEEDS)),
