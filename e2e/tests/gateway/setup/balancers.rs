@@ -112,7 +112,7 @@ async fn a_node_is_no_balancer_for_a_published_service(plane: &K3sLikeCluster) {
     let renew = format!("{INIT} --out published --renew --balancer 10.0.0.8");
     contains(
         &plane.sluice(&renew, 0),
-        &["kubectl apply -f published/pods.yaml"],
+        &["Changed published/pods.yaml", "`sluice enforce pods`"],
     );
     let objects = plane.read("published/pods.yaml");
     plane.kubectl.ok_with(&["apply", "-f", "-"], &objects);

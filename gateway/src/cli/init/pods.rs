@@ -7,10 +7,10 @@ use sluice_core::net::FileOrInline;
 use sluice_core::runtime::clock;
 use sluice_core::text_file;
 
+use super::InitArgs;
 use super::host_list::hosts_in;
 use super::render::ADMIN_KUBECONFIG;
 use super::site::File;
-use super::{InitArgs, kubectl_filename};
 use crate::cli::check::recorded_user;
 use crate::live::certificates;
 use crate::live::rights::pod_rights;
@@ -85,8 +85,7 @@ pub(super) fn renewed(args: &InitArgs, changed: &[File], report: &mut String) ->
     };
     (text != old).then(|| {
         *report += &format!(
-            "Changed {shown}. If it is applied, apply it again before you copy the site:\n  kubectl apply -f {}\n",
-            kubectl_filename(&path)
+            "Changed {shown}. If you have moved the pods, run `sluice enforce pods` again after the push.\n"
         );
         File::public(FILE, text)
     })
