@@ -41,7 +41,7 @@ pub(super) async fn is_spared(
     exchange: &mut Exchange,
 ) -> Result<bool, Refusal> {
     if charge.is_observed() {
-        exchange.trace.set_would_hold_back(&charge.refusal());
+        exchange.trace.set_would_delay(&charge.refusal());
         return Ok(true);
     }
     may_remove_finalizer(exchange).await

@@ -148,9 +148,15 @@ impl Trace {
         }));
     }
 
-    /// Records that a policy in observe mode would have held a write back.
+    /// Records that a policy in observe mode would have rejected a write for etcd's space.
     pub(super) fn set_would_hold_back(&mut self, refusal: &Refusal) {
         self.event_mut().would_hold_back = true;
+        self.set_would_delay(refusal);
+    }
+
+    /// Records that a write would have waited for an apiserver's memory. Most such writes are
+    /// served in the end, so the report does not count it as shed.
+    pub(super) fn set_would_delay(&mut self, refusal: &Refusal) {
         let rule = refusal.rule.as_deref().map(Arc::from);
         self.event_mut().would_refuse.extend(rule);
     }

@@ -105,7 +105,7 @@ pub struct Event {
     pub response: Option<Box<ResponseSummary>>,
     /// For a successful write, the bytes that it stored in etcd.
     pub stored_bytes: Option<u64>,
-    /// In observe mode, it would have been held back for etcd's space or an apiserver's memory.
+    /// In observe mode, it would have been rejected for etcd's space.
     pub would_hold_back: bool,
     /// The gateway has not authorized its impersonation, so the user is only what the caller claims.
     pub is_target_unreviewed: bool,
