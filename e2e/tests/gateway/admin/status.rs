@@ -142,7 +142,7 @@ async fn each_problem_of_a_gateway_is_named_until_its_cause_is_gone() {
     site.write("rules/overload.yaml", &policy.replace("100MiB", keys));
     let unread = [
         "memory of main: an unknown part of 8.00 GiB at https://",
-        "fix: only memory that can be read is protected: ",
+        "fix: only memory that can be read is followed: ",
     ];
     status.until(0, &unread).await;
     site.write("rules/overload.yaml", &policy.replace("100MiB", "2GiB"));

@@ -4,7 +4,7 @@ use sluice_core::mode::Mode;
 use sluice_core::text::printable;
 use sluice_policy::overload::{ApiserverMemory, Status};
 
-use super::Line;
+use super::{Cause, Line};
 use crate::overload::{held_for_memory, memory_use};
 
 const FIND_WRITER: &str =
@@ -36,10 +36,12 @@ fn memory_line(status: &Status) -> Option<Line> {
     let text = printable(&format!("memory of {}: {uses}", status.cluster));
     if let Some(held) = held_for_memory(memory) {
         let mut fix = FIND_WRITER.to_owned();
-        if memory.mode == Mode::Observe.as_str() {
+        let is_observed = memory.mode == Mode::Observe.as_str();
+        if is_observed {
             fix += ENFORCE;
         }
-        return Some(Line::problem(format!("{text}; {held}"), fix));
+        let line = Line::problem(format!("{text}; {held}"), fix);
+        return Some(line.with_cause(is_observed.then_some(Cause::ObservedWriter)));
     }
     let line = Line::new(false, text);
     let unread = apiservers
@@ -48,7 +50,7 @@ fn memory_line(status: &Status) -> Option<Line> {
         .find_map(|apiserver| apiserver.error.as_deref());
     Some(match unread {
         Some(error) => line.with_fix(printable(&format!(
-            "only memory that can be read is protected: {error}"
+            "only memory that can be read is followed: {error}"
         ))),
         None => line,
     })
@@ -110,6 +112,7 @@ mod tests {
             assert!(lines[0].needs_attention);
             let fix = lines[0].fix.as_ref().unwrap();
             assert_eq!(fix.contains("mode: enforce"), mode == "observe");
+            assert_eq!(lines[0].cause.is_some(), mode == "observe");
             assert_eq!(
                 lines[0].text,
                 format!("memory of prod: 70 B of 100 B at a; {action} a?b and 99 more")

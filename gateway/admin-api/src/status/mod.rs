@@ -121,6 +121,8 @@ pub enum Cause {
     GlobalLimits,
     /// The cluster's load balancer reaches an apiserver.
     Bypass,
+    /// A writer would be held back for an apiserver's memory, but that only observes.
+    ObservedWriter,
 }
 
 /// How the line about a latched guard begins. A client finds the lines of earlier releases by it.

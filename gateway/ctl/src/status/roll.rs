@@ -51,7 +51,7 @@ impl Roll {
         let is_bypassed = lines.any(|line| line.cause == Some(Cause::Bypass));
         let precedes_swap = is_bypassed && Box::pin(has_had_no_balancer(fleet)).await;
         health.excuse(|line: &Line| match line.cause {
-            Some(Cause::Trip | Cause::GlobalLimits) => true,
+            Some(Cause::Trip | Cause::GlobalLimits | Cause::ObservedWriter) => true,
             Some(Cause::RecentErrors) => have_passed,
             Some(Cause::Bypass) => precedes_swap,
             None => latches.iter().any(|prefix| line.text.starts_with(prefix)),

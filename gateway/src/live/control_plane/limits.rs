@@ -137,7 +137,7 @@ pub(super) fn derive(sources: &Sources, known: &Known, urls: &[Arc<str>]) -> Con
 
 /// The note for a control plane of which nothing is known.
 fn unread(sources: &Sources, error: &ReadError) -> String {
-    let (unprotected, keys) = match (sources.memory_limit, sources.etcd_quota) {
+    let (unknown, keys) = match (sources.memory_limit, sources.etcd_quota) {
         (Source::MirrorPods, Source::MirrorPods) => (
             "the apiservers' memory and etcd's space are",
             "set apiserverMemory.limit and etcd.quota in the OverloadPolicy",
@@ -149,7 +149,7 @@ fn unread(sources: &Sources, error: &ReadError) -> String {
         ReadError::Forbidden(_) => format!("run `{} | kubectl apply -f -`", sources.print_rbac),
         ReadError::TooMany | ReadError::Request(_) => keys.to_owned(),
     };
-    format!("{unprotected} not protected, because {error}; {fix}")
+    format!("{unknown} not followed, because {error}; {fix}")
 }
 
 fn add_memory_limits(limits: &mut ControlPlaneLimits, known: &Known, urls: &[Arc<str>]) {
