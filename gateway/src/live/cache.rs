@@ -111,18 +111,19 @@ pub(super) async fn check(
     // A missing permission is a finding of its own.
     let feeds = estimate_feeds(api.transport(), settings, &in_use, &running).await;
     let feeds = feeds.unwrap_or_default();
-    let Some(first) = feeds.first() else {
+    let Some(heaviest) = feeds.iter().max_by_key(|feed| feed.held_bytes) else {
         return;
     };
     let held = feeds.iter().map(|feed| feed.held_bytes);
-    let largest = &first.resource;
+    let largest = &heaviest.resource;
     let total = held.fold(0, u64::saturating_add);
     let summary = format!(
-        "the cached resources take about {}, of {} that memoryLimit leaves for objects; the largest is {largest}, with {} of {}",
+        "the cached resources take about {}, of {} that memoryLimit leaves for objects; the largest is {largest}, with {} of {} that take {}",
         BinaryBytes(total),
         BinaryBytes(settings.object_limit()),
-        BinaryBytes(first.object_bytes),
-        first.encoding,
+        BinaryBytes(heaviest.object_bytes),
+        heaviest.encoding,
+        BinaryBytes(heaviest.held_bytes),
     );
     if total <= settings.object_limit() {
         report.passed.push(format!("{subject}: {summary}"));
