@@ -338,7 +338,7 @@ fn etcd(args: &InitArgs) -> String {
          # only named, unless you enforce that too. The limits come from the control plane's static\n  \
          # pods. Without those, set them here; `sluice status` says if you must.\n  \
          {setting}\n  \
-         # apiserverMemory: {{limit: 8Gi, mode: enforce}}\n"
+         # apiserverMemory: {{limit: 8Gi}}\n"
     )
 }
 
