@@ -74,7 +74,7 @@ enum Command {
     Report(report::ReportArgs),
     /// Open the dashboard of a running gateway in a browser
     Dashboard(dashboard::DashboardArgs),
-    /// Print the requests of a running gateway as they happen, or search past ones
+    /// Print a gateway's requests as they happen, or search past ones
     Tap(tap::TapArgs),
     /// Show what a gateway would do with a request, without sending it
     Explain(explain::ExplainArgs),
