@@ -206,9 +206,9 @@ def by_name(*storms: Storm) -> dict[str, Storm]:
 
 DEFAULT_STORMS = by_name(agents_list, agents_stream, first_watches, pollers, helm_lists, kubectl_loops, slow_readers,
                          selector_polls, fan_out, large_writes, large_gets, schema_downloads, event_flood,
-                         large_changes, crd_applies, metadata_patches, lease_flood)
+                         large_changes, crd_applies, metadata_patches, lease_flood, shared_object)
 # No apiserver survives these at their direct rate, so they are judged by what they store.
 STORING_STORMS = by_name(large_changes, medium_changes, account_changes, metadata_changes, stored_creates)
 # The default policy does not stop these. They are for trying an operator's rule.
-UNSTOPPED_STORMS = by_name(hung_webhook, stalled_watches, shared_object)
+UNSTOPPED_STORMS = by_name(hung_webhook, stalled_watches)
 STORMS = DEFAULT_STORMS | STORING_STORMS | UNSTOPPED_STORMS | by_name(large_creates, large_applies, admin_script)
