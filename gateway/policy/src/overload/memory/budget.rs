@@ -38,7 +38,9 @@ const COPIES_EXPECTED: u64 = 4;
 /// A position in the queue. The client that has asked for the least comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Ticket {
-    demand: u64,
+    /// When its client's demand will have decayed to nothing. Demands of different times cannot be
+    /// compared directly, or a client's later writes would overtake its earlier ones.
+    rank: Instant,
     number: u64,
 }
 
@@ -187,8 +189,9 @@ impl Budget {
         self.delayed += 1;
         let client = self.clients.entry(write.client, now);
         client.waiting += write.cost;
+        let demand = client.demand(now).max(1) as f64;
         let ticket = Ticket {
-            demand: client.demand(now),
+            rank: now + DEFAULT_WINDOW.mul_f64(demand.ln()),
             number: self.delayed,
         };
         let (turn, receiver) = oneshot::channel();

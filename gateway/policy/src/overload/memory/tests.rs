@@ -253,6 +253,22 @@ async fn the_client_that_has_written_less_goes_first() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_waiting_writes_of_one_client_keep_their_order() {
+    let overload = nearly_full(Mode::Enforce);
+    drop(fill(&overload, "heavy"));
+    let mut budget = overload.memory.lock();
+    let write = Write {
+        client: *budget.clients.table.keys().next().unwrap(),
+        resource: WORKFLOWS.into(),
+        cost: 1000,
+        is_change: true,
+    };
+    let times = [0, 3, 6].map(|seconds| clock::now() + Duration::from_secs(seconds));
+    let tickets = times.map(|now| budget.enqueue(write.clone(), now).0);
+    assert!(tickets.is_sorted(), "{tickets:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn observe_mode_only_counts() {
     let overload = nearly_full(Mode::Observe);
     let mut charge = fill(&overload, "heavy");
