@@ -111,7 +111,7 @@ impl Apiserver {
         } else if unseen.saturating_mul(write.cost) > usage.limit / HEAVY_PARTS {
             self.pause = self.pause.min(READ_EVERY_WHEN_ALERT);
         }
-        (unseen + load.running) as f64 >= allowance
+        (unseen + load.running) as f64 >= allowance && !load.is_rollout(now)
     }
 
     /// `None` for a create, whose object stays in the store in any case.

@@ -175,6 +175,25 @@ async fn applies_that_create_their_objects_are_not_held_for_the_ring() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn changes_pass_a_full_ring_only_while_they_accompany_creates() {
+    for (changes, pause, is_held) in [(3, 0, false), (3, 5, true), (20, 0, true)] {
+        let overload = nearly_full(Mode::Enforce);
+        for number in 0..=changes {
+            let mut write = charge(&overload, "a", WORKFLOW).unwrap();
+            if number == 0 {
+                write.set_created();
+            }
+            write.record(MB, clock::now());
+            read(&overload, ENDPOINT, NEARLY_FULL);
+        }
+        tokio::time::advance(Duration::from_secs(pause)).await;
+        read_ring(&overload, ENDPOINT, NEARLY_FULL, 95);
+        let change = charge(&overload, "a", WORKFLOW).unwrap();
+        assert_eq!(change.is_over_allowance(), is_held, "{changes} {pause}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_heavily_written_resources_are_looked_up_once_a_minute() {
     let overload = nearly_full(Mode::Enforce);
     let map = charge(&overload, "a", "/api/v1/namespaces/a/configmaps/b");
