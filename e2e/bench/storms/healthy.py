@@ -108,8 +108,8 @@ class Bench:
         # The binary and the site of each side that has a gateway.
         self.builds = {"sluice": (plane.sluice, "site")}
         store = plane.start_store(is_metastore=False)
-        relay = Relay(store) if is_distant else None
-        self.api = plane.start_apiserver("apiserver", relay.port if relay else store, *APISERVER_FLAGS)
+        self.relay = Relay(store) if is_distant else None
+        self.api = plane.start_apiserver("apiserver", self.relay.port if self.relay else store, *APISERVER_FLAGS)
         # Their ports, by the names of their processes.
         self.apiservers = {"apiserver": self.api}
         if has_second_apiserver:
@@ -132,8 +132,11 @@ class Bench:
         plane.init_site(list(self.apiservers.values()), self.port, free_port())
         plane.tune_site()
         until("the custom resource is served", lambda: plane.call(self.api, "GET", f"{CUSTOM}/workflows"), 60)
-        if relay:
-            relay.round_trip_seconds = DISTANT_SECONDS
+        self.set_distance(DISTANT_SECONDS)
+
+    def set_distance(self, seconds: float) -> None:
+        if self.relay:
+            self.relay.round_trip_seconds = seconds
 
     @contextmanager
     def new_gateway(self, overload_key: str = "", side: str = "sluice") -> Iterator[int]:
@@ -156,7 +159,10 @@ class Bench:
     def administer(self, step: Step, count: int) -> None:
         """Creates or deletes objects directly. Those that a batch has deleted, or failed to create, are not found."""
         if count:
+            # Many large deletions at once can time out with a distant etcd.
+            self.set_distance(0)
             seen = self.run(self.api, Crowd("admin", [step], workers=90, certificate="admin", rounds=count, backs_off=False, is_batch=True))
+            self.set_distance(DISTANT_SECONDS)
             if seen["done"] + (seen["codes"].get("404", 0) if step.method == "DELETE" else 0) != count:
                 raise PlaneError(f"{count} requests to {step.method} {step.path} got {seen['codes']}")
 
