@@ -31,6 +31,10 @@ const HEAVY_PARTS: u64 = 256;
 /// Free memory below this part of the limit is not worth the most frequent readings.
 const SCARCE_PARTS: u64 = 32;
 
+/// Controllers and the scheduler are never held, and fill this ring in every rollout. Holding the
+/// kubelets' statuses beside them would only slow that rollout down.
+const PODS: &str = "pods";
+
 /// Why a write has no room. A later variant is stricter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Shortage {
@@ -111,7 +115,7 @@ impl Apiserver {
         } else if unseen.saturating_mul(write.cost) > usage.limit / HEAVY_PARTS {
             self.pause = self.pause.min(READ_EVERY_WHEN_ALERT);
         }
-        (unseen + load.running) as f64 >= allowance && !load.is_rollout(now)
+        (unseen + load.running) as f64 >= allowance && &*write.resource != PODS
     }
 
     /// `None` for a create, whose object stays in the store in any case.

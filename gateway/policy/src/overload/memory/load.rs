@@ -10,11 +10,6 @@ use crate::overload::etcd::whole;
 /// of other writers, and nothing is known about their size.
 const COUNTED_PARTS: f64 = 16.0;
 
-/// A rollout creates an object for every few writes, so at least one in so many is a create.
-const WRITES_PER_CREATE: f64 = 10.0;
-/// It is over after this time without a create.
-const ROLLOUT_PAUSE: Duration = Duration::from_secs(5);
-
 /// A write, and its estimated cost in one ring.
 #[derive(Clone, Debug)]
 pub(super) struct Write {
@@ -59,7 +54,6 @@ pub(super) struct Load {
     /// When to count those again.
     pub(super) look_up_at: Option<Instant>,
     stored: RecentSum,
-    creates: RecentSum,
     change_costs: RecentSum,
 }
 
@@ -74,15 +68,7 @@ impl Load {
         self.stored.add(1.0, now);
         if write.is_change {
             self.change_costs.add(write.cost as f64, now);
-        } else {
-            self.creates.add(1.0, now);
         }
-    }
-
-    /// Whether its changes accompany creates, as the statuses of new pods do.
-    pub(super) fn is_rollout(&self, now: Instant) -> bool {
-        self.creates.at.is_some_and(|at| now < at + ROLLOUT_PAUSE)
-            && self.creates.get(now) * WRITES_PER_CREATE >= self.stored.get(now)
     }
 
     /// The mean cost of a place in the ring, with the `next` change if there is one. `all_writes`

@@ -175,21 +175,22 @@ async fn applies_that_create_their_objects_are_not_held_for_the_ring() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_pass_a_full_ring_only_while_they_accompany_creates() {
-    for (changes, pause, is_held) in [(3, 0, false), (3, 5, true), (20, 0, true)] {
+async fn pods_are_not_held_for_their_ring() {
+    for (resource, is_held) in [("pods", false), ("services", true)] {
         let overload = nearly_full(Mode::Enforce);
-        for number in 0..=changes {
-            let mut write = charge(&overload, "a", WORKFLOW).unwrap();
-            if number == 0 {
-                write.set_created();
-            }
-            write.record(MB, clock::now());
-            read(&overload, ENDPOINT, NEARLY_FULL);
-        }
-        tokio::time::advance(Duration::from_secs(pause)).await;
-        read_ring(&overload, ENDPOINT, NEARLY_FULL, 95);
-        let change = charge(&overload, "a", WORKFLOW).unwrap();
-        assert_eq!(change.is_over_allowance(), is_held, "{changes} {pause}");
+        let _ = overload.start_memory_readings(Some(ENDPOINT), clock::now());
+        let reading = MemoryReading {
+            resident: NEARLY_FULL,
+            next_gc: NEARLY_FULL,
+            versions: [(resource.to_owned(), 1000)].into(),
+            capacities: [(resource.to_owned(), 100)].into(),
+            ..MemoryReading::default()
+        };
+        overload.record_memory(ENDPOINT, Ok::<_, io::Error>(reading), clock::now());
+        let uri = format!("/api/v1/namespaces/a/{resource}/b/status");
+        let running = [(); 4].map(|()| charge(&overload, "a", &uri).unwrap());
+        let has_held = running.iter().any(MemoryCharge::is_over_allowance);
+        assert_eq!(has_held, is_held, "{resource}");
     }
 }
 
