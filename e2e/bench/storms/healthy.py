@@ -188,7 +188,7 @@ class Bench:
             self.administer(case.objects.create(), case.stored)
         yield
         if is_needed:
-            self.administer(case.objects.delete(), case.requests if case.step.method == "POST" else case.stored)
+            self.administer(case.objects.delete_at_once(), case.requests if case.step.method == "POST" else case.stored)
 
     def measure(self, rounds: Rounds, sides: list[str], continues: Callable[[], bool]) -> None:
         """Adds rounds for as long as `continues` says so."""

@@ -27,6 +27,10 @@ class Objects:
     def delete(self) -> Step:
         return Step("DELETE", self.path + "/item-{round}")
 
+    def delete_at_once(self) -> Step:
+        """No kubelet would finish the graceful deletion of a pod, which a later round creates again."""
+        return Step("DELETE", self.path + "/item-{round}?gracePeriodSeconds=0")
+
 
 @dataclass
 class Case:
