@@ -19,10 +19,12 @@ use crate::read::{Operation, Version};
 /// The size of page that kubectl and client-go ask for.
 const PAGE_ITEMS: u64 = 500;
 
-/// A busy resource's next event gives the proof within this time. An apiserver needs several times as
-/// long to send a list of [`BRIEF_WAIT_BYTES_MIN`], so a wait in vain costs that little.
+/// A busy resource's next event gives the proof within this time. An apiserver needs longer to send
+/// a list of [`BRIEF_WAIT_BYTES_MIN`].
 pub(super) const BRIEF_WAIT: Duration = Duration::from_millis(50);
 const BRIEF_WAIT_BYTES_MIN: u64 = 8 << 20;
+/// A resource without an event in this time would almost always let that wait pass in vain.
+const BUSY_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wait {
@@ -180,9 +182,13 @@ impl Attempt<'_> {
             let bytes = snapshot.size_up_to(&selector, limit.unwrap_or(usize::MAX), large);
             Some(bytes.min(contents.sizes().raw_bytes))
         };
+        let is_busy = || {
+            let recently = contents.zip(clock::now().checked_sub(BUSY_WITHIN));
+            recently.is_some_and(|(contents, since)| contents.has_changed_since(since))
+        };
         match result_bytes().unwrap_or(0) {
             bytes if bytes >= large => Wait::Allowed,
-            BRIEF_WAIT_BYTES_MIN.. => Wait::Brief,
+            BRIEF_WAIT_BYTES_MIN.. if is_busy() => Wait::Brief,
             _ => Wait::Never,
         }
     }

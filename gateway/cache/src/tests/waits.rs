@@ -72,11 +72,12 @@ async fn lists_with_free_seats_wait_only_if_they_are_large_together() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_list_of_8_mib_waits_50_ms_for_the_proof() {
-    for (mebibytes, next_event_after, expected, waited) in [
-        (9, 30, "hit", 30),
-        (9, 500, "small", 50),
-        (7, 30, "small", 0),
+async fn a_list_of_8_mib_waits_50_ms_for_a_busy_resources_proof() {
+    for (mebibytes, is_busy, next_event_after, expected, waited) in [
+        (9, true, 30, "hit", 30),
+        (9, true, 500, "small", 50),
+        (9, false, 30, "small", 0),
+        (7, true, 30, "small", 0),
     ] {
         let apiserver = ApiServer::new(1);
         apiserver.change(|state| state.annotation_bytes = 1 << 20);
@@ -85,6 +86,10 @@ async fn a_list_of_8_mib_waits_50_ms_for_the_proof() {
         }
         let gateway = Gateway::warm(&apiserver).await;
         sleep(10 * SECOND).await;
+        if is_busy {
+            apiserver.write("large-1", Some("red"));
+            sleep(SECOND / 10).await;
+        }
         apiserver.write_other();
         let began = Instant::now();
         let listing = async {
